@@ -1,4 +1,4 @@
-//! Tests what the clients of a broker see while it is removed from its cluster.
+//! Tests what the clients of a broker see while it is drained or removed from its cluster.
 
 use futures::StreamExt as _;
 use serde_json::json;
@@ -7,7 +7,7 @@ use tokio::time::timeout;
 
 use crate::health::wait_until_healthy;
 use crate::log_gaps::cli;
-use crate::support::rest::{cluster_with, get, http, send};
+use crate::support::rest::{call, cluster_with, get, http, send};
 use crate::support::{TEST_TIMEOUT, poll_until};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -29,4 +29,17 @@ async fn subscription_leaves_its_group_before_its_broker_is_removed() {
     timeout(TEST_TIMEOUT, socket.count()).await.unwrap();
     poll_until(count_members, |count| *count == 0).await;
     brokers.into_iter().for_each(|broker| broker.node.kill());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn draining_broker_asks_clients_to_prefer_others() {
+    let brokers = cluster_with(3, |_| {}).await;
+    wait_until_healthy(&brokers[0]).await;
+    let has_header =
+        async || call(http(&brokers[2]), "GET /api/v1/topics", "", "").await.1.contains("altair-impaired");
+    poll_until(has_header, |has_header| !has_header).await;
+    for (command, expected) in [("broker drain 3 --wait", true), ("broker undrain 3", false)] {
+        cli(&brokers[0], command).await;
+        poll_until(has_header, |has_header| *has_header == expected).await;
+    }
 }

@@ -166,7 +166,7 @@ impl Service<http::Request<hyper::body::Incoming>> for AuthAndLimitsMiddleware {
             match response_future.await {
                 Ok(response) => {
                     let mut response = explain_unknown_rpc(response?, &uri);
-                    if api.access.is_impaired() {
+                    if api.access.should_be_avoided() {
                         response
                             .headers_mut()
                             .insert(wire::headers::IMPAIRED_BROKER, http::HeaderValue::from_static("true"));

@@ -134,7 +134,7 @@ async fn serve_connection(router: Arc<Router>, client: AdmittedClientConnection)
             let mut response = router.handle(request, connection).await;
             let stays_http = response.status() != StatusCode::SWITCHING_PROTOCOLS;
             let mut max_age = CONNECTION_AGE_MAX;
-            if router.api.as_ref().is_some_and(|api| api.access.is_impaired()) {
+            if router.api.as_ref().is_some_and(|api| api.access.should_be_avoided()) {
                 response
                     .headers_mut()
                     .insert(wire::headers::IMPAIRED_BROKER, http::HeaderValue::from_static("true"));

@@ -32,6 +32,8 @@ const NON_REQUEST_METHODS: &[&str] = &[
     "wait_until_serving",
     "revocation_warning",
     "is_impaired",
+    "should_be_avoided",
+    "wait_for_start_of_removal",
     "task_failures",
     "startup",
     "stale_for",

@@ -14,7 +14,15 @@ use crate::{Operation, Principal};
 const RETRY_AFTER_MS: u32 = 200;
 
 impl AccessLayer {
-    /// Returns true if clients that can choose their broker should use another one.
+    /// Returns true if clients that can choose their broker should use another one. A draining broker may be removed at
+    /// any moment, and the jobs that it is forwarding would then wait for their leases to expire.
+    #[must_use]
+    pub fn should_be_avoided(&self) -> bool {
+        self.is_impaired()
+            || self.deps().metadata.image().broker(self.broker_id).is_some_and(|broker| broker.draining)
+    }
+
+    /// Returns true if this broker is impaired or in a worse state.
     #[must_use]
     pub fn is_impaired(&self) -> bool {
         *self.service_state.borrow() >= ServiceState::Impaired
