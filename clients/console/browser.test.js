@@ -205,6 +205,8 @@ test(
 
     await page.getByLabel("Find", { exact: true }).fill("value.order = 12345 and key = k5");
     await page.keyboard.press("Enter");
+    // The previous search has the same summary, so only the record shows that this one has started.
+    await page.getByRole("button", { name: /"order":12345/ }).waitFor();
     await page.locator("p", { hasText: searchComplete }).waitFor();
     const command = await page.locator("code", { hasText: "curl" }).innerText();
     const outputLines = execFileSync("bash", ["-c", `${command} -sS`])
