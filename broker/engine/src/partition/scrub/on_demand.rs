@@ -17,6 +17,7 @@ use super::report::{
     BrokerScrubReport, FindingState, ScrubFinding, ScrubOptions, ScrubProgress, ScrubTotals,
 };
 use super::scrubber::{ReplicaScrubber, locate};
+use super::segment_check::DIFFERENT_RECORDS_REASON;
 use super::{broker_files, progress_file};
 use crate::metadata::image::DesiredLocalReplica;
 use crate::partition::manager::PartitionManager;
@@ -161,6 +162,11 @@ impl PartitionManager {
         earlier_repairs: u64,
     ) -> BrokerScrubReport {
         let (shared, mut findings, mut verified_ms) = (&self.0, self.local_damage(), BTreeMap::new());
+        if scope.trusted_broker == Some(shared.broker.0) {
+            // The repair queue can have compared this replica just before the others copied it. They report
+            // whether they still differ.
+            findings.retain(|finding| !finding.reason.starts_with(DIFFERENT_RECORDS_REASON));
+        }
         findings.extend(self.remote_damage());
         for DesiredLocalReplica { topic, partition, .. } in
             selected_replicas(shared, &ScrubOptions { partition: None, ..scope.clone() })

@@ -17,6 +17,8 @@ use crate::runtime::format_error_chain;
 const STEP_BYTES: u64 = 8 << 20;
 /// The least that a step counts toward the rate limit, for opening the files and calling another replica.
 const MIN_STEP_COST_BYTES: u64 = 128 << 10;
+/// Begins the reason of a finding for an intact segment whose records other replicas do not share.
+pub(super) const DIFFERENT_RECORDS_REASON: &str = "the records differ from those on";
 
 impl ReplicaScrubber<'_> {
     /// Calls `on_progress` with the bytes of each step of the verification.
@@ -143,7 +145,7 @@ impl ReplicaScrubber<'_> {
         let is_same_file = |current: &SegmentInfo| current.generation == segment.generation;
         let Some(segment) = self.close(base).await?.filter(is_same_file) else { return Ok(()) };
         let brokers: Vec<String> = peers.iter().map(|peer| format!("broker {}", peer.broker)).collect();
-        let reason = format!("the records differ from those on {}", brokers.join(" and "));
+        let reason = format!("{DIFFERENT_RECORDS_REASON} {}", brokers.join(" and "));
         let mut finding = ScrubFinding::new(FindingState::Diverged, &reason);
         if is_outvoted {
             let sources = peers.into_iter().map(RecordSource::Peer).collect();

@@ -320,8 +320,15 @@ async fn majority_does_not_overwrite_records_that_it_has_skipped() {
     cluster.produce(120).await;
     cluster.corrupt(2, 50);
     assert_eq!(cluster.scrub(2).await, [one(Diverged, "40-49"), one(Repaired, "50-59")].concat());
-    for broker in 0..3 {
-        cluster.scrub_with(broker, ScrubOptions { trusted_broker: Some(3), ..ScrubOptions::default() }).await;
+    let trusting = ScrubOptions { trusted_broker: Some(3), ..ScrubOptions::default() };
+    let trusted = &cluster.brokers[2].partitions;
+    trusted.start_scrub(u64::MAX, trusting.clone()).unwrap();
+    let report = || trusted.requested_scrub_report(u64::MAX).unwrap();
+    wait_until("the trusted broker has finished first", || !report().progress.is_running).await;
+    assert_eq!(cluster.scrub(2).await, one(Diverged, "40-49"));
+    assert_eq!(summarize(&report().findings), [], "another comparison must not fail the trusting scrub");
+    for broker in 0..2 {
+        cluster.scrub_with(broker, trusting.clone()).await;
     }
     cluster.assert_healed(expected_values(0..130)).await;
     cluster.stop().await;
