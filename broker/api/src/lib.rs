@@ -122,6 +122,7 @@ pub use mirrors::{
     parse_source_addresses,
 };
 pub use produce::ProduceHandler;
+pub use produce::independent_types::{IndependentOutcome, IndependentProduceRequest, IndependentRecord};
 pub use queues::{
     AcknowledgeType, AcknowledgedRange, AcquiredBatch, AssignedTopic, QueueMember, ShareFetchRequest,
     ShareGroupMember, ShareHeartbeatRequest, ShareResponse, ShareSessionLeases,

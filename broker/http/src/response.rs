@@ -10,6 +10,7 @@ use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt as _, Full, StreamBody};
 use hyper::body::Frame;
 
+pub(crate) const NDJSON: &str = "application/x-ndjson";
 pub(crate) const OCTET_STREAM: &str = "application/octet-stream";
 
 /// The response that a route handler returns.

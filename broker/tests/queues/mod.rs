@@ -14,6 +14,7 @@ mod queue_settings;
 mod replica_limit;
 mod rest;
 mod rest_idempotency_keys;
+mod rest_independent_records;
 mod rest_settings;
 mod schema_cli;
 mod schema_codecs;

@@ -114,6 +114,31 @@ async fn routed_records_are_marked_as_internal() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn keys_of_sdks_are_tracked_apart_from_those_of_applications() {
+    use engine::partition::ProducerKind::{Application, GeneratedKey, HexadecimalKey, HttpProducer};
+    let broker = start().await;
+    broker.topic("t", 1).await;
+    for key in ["order-1", &"a".repeat(33), &"a".repeat(32), "altair-sdk:1"] {
+        for expected in ["written", "duplicate"] {
+            assert_eq!(send(&broker, ("t", false), key, "a=1").await, expected);
+        }
+    }
+    let messages =
+        json!([{"topic": "t", "value": 1}, {"topic": "t", "value": 1, "idempotency_key": "b".repeat(32)}]);
+    for sequence in 0..3 {
+        let body = json!({"producer_id": "p", "sequence": sequence, "messages": messages}).to_string();
+        assert_eq!(call(http(&broker), "POST /api/v1/messages/independent", "", &body).await.0, 200);
+    }
+    let context = RequestContext::anonymous("test", Instant::now() + TEST_TIMEOUT);
+    let partition = wire::ids::TopicPartition { topic: "t".to_owned(), partition: PartitionIndex(0) };
+    let producers = broker.node.api().records.describe_producers(&context, &partition).unwrap();
+    let counts = [Application, HexadecimalKey, GeneratedKey, HttpProducer]
+        .map(|kind| producers.iter().filter(|producer| producer.epoch == kind.epoch()).count());
+    assert_eq!(counts, [3, 1, 1, 1]);
+    broker.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn delayed_record_is_stored_although_other_records_have_used_its_internal_key() {
     let broker = start().await;
     broker.topic("t", 1).await;

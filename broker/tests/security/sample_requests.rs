@@ -63,6 +63,7 @@ pub async fn call_operation(
     match operation {
         Operation::Produce
         | Operation::ProduceAtomically
+        | Operation::ProduceIndependently
         | Operation::Fetch
         | Operation::PollPartitions
         | Operation::BeginReading
@@ -368,6 +369,7 @@ async fn call_record_operation(
             };
             outcomes.into_iter().try_for_each(|outcome| outcome.result.map(drop))
         }
+        Operation::ProduceIndependently => produce_independently(api, context, topic).await,
         Operation::Fetch | Operation::PollPartitions => call_fetch_operation(api, context, operation).await,
         Operation::BeginReading => api.records.authorize_fetch(context, &topic),
         Operation::ListOffsets => {
@@ -800,4 +802,32 @@ async fn call_fetch_operation(
         Default::default(),
     );
     polled.await?.remove(0).take_result().map(drop)
+}
+
+/// Fails only if both a record with an idempotency key and one without fail, so that either can show a missing check.
+async fn produce_independently(api: &Api, context: &RequestContext, topic: String) -> Result<(), ApiError> {
+    let record = |idempotency_key| api::IndependentRecord {
+        index: 0,
+        topic: topic.clone(),
+        partition: None,
+        record: Ok(api::UnencodedRecord { key: Some("k".into()), ..Default::default() }),
+        idempotency_key,
+        trace: None,
+    };
+    let (producer_id, records) = ("p".to_owned(), vec![record(None), record(Some("k".to_owned()))]);
+    let request = api::IndependentProduceRequest {
+        producer_id,
+        sequence: 0,
+        is_retry: false,
+        records,
+        unparsed: Vec::new(),
+    };
+    let (sender, outcomes) = std::sync::mpsc::sync_channel(2);
+    let report = Box::new(move |outcome| sender.send(outcome).unwrap());
+    api.produce.produce_independently(context, request, report).await?;
+    let results = outcomes.try_iter().map(|outcome| match outcome {
+        api::IndependentOutcome::Written { .. } => Ok(()),
+        api::IndependentOutcome::Failed(_, error) => Err(error),
+    });
+    results.reduce(Result::or).unwrap()
 }

@@ -57,6 +57,7 @@ mod offset_assigned_batch;
 mod open_segment_cache;
 mod partition_name_file;
 mod paths;
+mod producer_kind;
 mod producer_state;
 mod read_buffer;
 mod reader;
@@ -95,6 +96,7 @@ pub use leader_epochs::{EpochStart, LeaderEpochs};
 pub use log::{AppendedOffsets, MAX_SMALL_SEGMENTS, PartitionLog};
 pub use open_segment_cache::OpenSegmentCache;
 pub use partition_name_file::PartitionName;
+pub use producer_kind::ProducerKind;
 pub use producer_state::{
     MAX_TRACKED_BATCHES, PRODUCERS_MAX, ProducerBatchSequenceRange, ProducerEntry, ProducerStateTable,
     RecentBatches, SequenceCheckResult,

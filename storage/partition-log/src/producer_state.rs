@@ -19,6 +19,7 @@ use wire::ids::{Offset, ProducerId};
 use wire::record::ProducerStamp;
 
 use crate::content_checksum::ContentChecksum;
+use crate::producer_kind::ProducerKind;
 
 /// Number of recent batches tracked per producer, and therefore the maximum that a producer may have in
 /// flight. Kafka tracks five, which is too few to saturate a disk with 64 KiB batches.
@@ -26,8 +27,7 @@ pub const MAX_TRACKED_BATCHES: usize = 16;
 
 /// Maximum number of producers tracked per partition. Each uses at most about 300 bytes (20 MiB in total), so
 /// a client that invents producer ids cannot exhaust the broker's memory. Above this limit, the sixteenth of
-/// producers that have been idle longest is evicted. The broker's internal idempotency keys have a separate
-/// limit of the same size, so they never evict a client.
+/// producers that have been idle longest is evicted. The limit applies to each [`ProducerKind`] separately.
 pub const PRODUCERS_MAX: usize = 1 << 16;
 
 /// Producer ids per chunk of the table. A chunk is copied when it first changes after a flush.
@@ -105,6 +105,8 @@ impl ProducerBatchSequenceRange {
 pub struct ProducerEntry {
     /// The producer's latest epoch.
     pub epoch: u16,
+    /// The limit toward which the producer counts.
+    pub kind: ProducerKind,
     /// True if the producer has reused sequence numbers in that epoch. See [`ProducerStateTable::record_conflict`].
     pub has_conflict: bool,
     /// Append time of the producer's last batch, in Unix milliseconds.
@@ -183,23 +185,26 @@ type ProducerEntryChunk = Vec<(u64, ProducerEntry)>;
 pub struct ProducerStateTable {
     /// Keyed by producer id divided by [`IDS_PER_CHUNK`]. No chunk is empty.
     chunks: Arc<BTreeMap<u64, Arc<ProducerEntryChunk>>>,
-    len: usize,
-    /// Number of entries that are internal idempotency keys.
-    internal_len: usize,
+    /// The number of entries of each [`ProducerKind`].
+    counts: [usize; ProducerKind::COUNT],
 }
 
 impl ProducerStateTable {
     /// Checks a batch's epoch, sequence numbers and content without changing any state.
     #[must_use]
     pub fn check(&self, stamp: &ProducerStamp, checksum: Option<ContentChecksum>) -> SequenceCheckResult {
+        let kind = ProducerKind::of(stamp);
         let Some(existing) = self.get(stamp.id.0) else {
             let is_first = stamp.first_sequence == 0
                 || has_checksum(stamp.id.0, stamp.epoch)
-                || is_internal(stamp.id.0, stamp.epoch);
+                || kind != ProducerKind::Application;
             return if is_first { SequenceCheckResult::Append } else { SequenceCheckResult::UnknownProducer };
         };
-        if is_internal(stamp.id.0, stamp.epoch) && stamp.first_sequence != 0 {
+        if kind == ProducerKind::InternalKey && stamp.first_sequence != 0 {
             return check_internal_key(stamp, existing);
+        }
+        if kind == ProducerKind::HttpProducer {
+            return check_http_producer(stamp, existing);
         }
         if stamp.id.0 >= ProducerStamp::FIRST_KEY_ID && (stamp.epoch, existing.epoch) != (0, 0) {
             return check_idempotency_key(stamp, existing);
@@ -239,38 +244,48 @@ impl ProducerStateTable {
         base_offset: Offset,
         time_ms: i64,
     ) {
+        self.record_as(ProducerKind::of(stamp), stamp, checksum, base_offset, time_ms);
+    }
+
+    /// Like [`ProducerStateTable::record`], but counts the producer toward the limit of `kind`.
+    pub fn record_as(
+        &mut self,
+        kind: ProducerKind,
+        stamp: &ProducerStamp,
+        checksum: Option<ContentChecksum>,
+        base_offset: Offset,
+        time_ms: i64,
+    ) {
         let fingerprint = checksum.map_or(stamp.first_sequence, ContentChecksum::to_bits);
         let batch =
             ProducerBatchSequenceRange { fingerprint, last_sequence: stamp.last_sequence, base_offset };
         let new_entry = || ProducerEntry {
             epoch: stamp.epoch,
+            kind,
             has_conflict: false,
             last_append_ms: time_ms,
             batches: batch.into(),
         };
-        let internal = is_internal(stamp.id.0, stamp.epoch);
         let chunk = self.chunk_mut(stamp.id.0);
         match chunk.binary_search_by_key(&stamp.id.0, |(id, _)| *id) {
             Ok(index) => {
                 let (_, entry) = &mut chunk[index];
-                if entry.epoch == stamp.epoch {
+                if entry.epoch == stamp.epoch && kind != ProducerKind::HttpProducer {
                     entry.last_append_ms = time_ms;
                     entry.batches.push(batch);
                 } else {
-                    let was_internal = is_internal(stamp.id.0, entry.epoch);
-                    *entry = new_entry();
-                    self.internal_len = self.internal_len + usize::from(internal) - usize::from(was_internal);
+                    let replaced = std::mem::replace(entry, new_entry());
+                    self.counts[replaced.kind as usize] -= 1;
+                    self.counts[kind as usize] += 1;
                 }
             }
             Err(index) => {
                 insert_entry(chunk, index, (stamp.id.0, new_entry()));
-                self.len += 1;
-                self.internal_len += usize::from(internal);
+                self.counts[kind as usize] += 1;
             }
         }
-        let same_kind = if internal { self.internal_len } else { self.len - self.internal_len };
-        if same_kind > PRODUCERS_MAX {
-            self.evict_idle(internal, PRODUCERS_MAX / 16);
+        if self.count(kind) > PRODUCERS_MAX {
+            self.evict_idle(kind, PRODUCERS_MAX / 16);
         }
     }
 
@@ -341,33 +356,30 @@ impl ProducerStateTable {
         self.remove_where(|_, entry| entry.last_append_ms < before_ms);
     }
 
-    /// Like [`ProducerStateTable::expire`], but only for the broker's internal idempotency keys.
+    /// Like [`ProducerStateTable::expire`], but only for the entries of the broker and the SDKs.
     pub fn expire_internal(&mut self, before_ms: i64) {
-        self.remove_where(|id, entry| is_internal(id, entry.epoch) && entry.last_append_ms < before_ms);
+        self.remove_where(|_, entry| {
+            entry.kind != ProducerKind::Application && entry.last_append_ms < before_ms
+        });
     }
 
-    /// Like [`ProducerStateTable::oldest_ms`], but only for the broker's internal idempotency keys.
+    /// Like [`ProducerStateTable::oldest_ms`], but only for the entries of the broker and the SDKs.
     #[must_use]
     pub fn oldest_internal_ms(&self) -> Option<i64> {
-        self.internal_entries().map(|entry| entry.last_append_ms).min()
+        let internal = self.iter().filter(|(_, entry)| entry.kind != ProducerKind::Application);
+        internal.map(|(_, entry)| entry.last_append_ms).min()
     }
 
-    /// Number of producers that are internal idempotency keys of the broker.
+    /// Returns the number of producers of one kind.
     #[must_use]
-    pub fn internal_len(&self) -> usize {
-        self.internal_len
+    pub fn count(&self, kind: ProducerKind) -> usize {
+        self.counts[kind as usize]
     }
 
-    /// Counts the producers that have appended since `since_ms`, without the broker's internal idempotency keys.
+    /// Counts the producers of one kind that have appended since `since_ms`.
     #[must_use]
-    pub fn count_active_since(&self, since_ms: i64) -> usize {
-        self.iter()
-            .filter(|(id, entry)| entry.last_append_ms >= since_ms && !is_internal(id.0, entry.epoch))
-            .count()
-    }
-
-    fn internal_entries(&self) -> impl Iterator<Item = &ProducerEntry> {
-        self.iter().filter(|(id, entry)| is_internal(id.0, entry.epoch)).map(|(_, entry)| entry)
+    pub fn count_active_since(&self, kind: ProducerKind, since_ms: i64) -> usize {
+        self.iter().filter(|(_, entry)| entry.last_append_ms >= since_ms && entry.kind == kind).count()
     }
 
     /// Returns the last append time of the producer that has been idle longest, or `None` if there are no
@@ -380,7 +392,7 @@ impl ProducerStateTable {
     /// Returns the encoded size of the producers in a state file, assuming one batch per producer.
     #[must_use]
     pub fn encoded_bytes(&self) -> u64 {
-        self.len as u64 * 35
+        self.len() as u64 * 35
     }
 
     /// Estimates the memory of the table and of the copies that flushes retain. Idempotency keys are hashes, so each
@@ -388,20 +400,20 @@ impl ProducerStateTable {
     #[must_use]
     pub fn memory_bytes(&self) -> u64 {
         // Chunks have up to a quarter of spare capacity.
-        (self.len * size_of::<(u64, ProducerEntry)>() * 5 / 4 + self.chunks.len() * CHUNK_OVERHEAD_BYTES)
+        (self.len() * size_of::<(u64, ProducerEntry)>() * 5 / 4 + self.chunks.len() * CHUNK_OVERHEAD_BYTES)
             as u64
     }
 
     /// Returns the number of tracked producers.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.len
+        self.counts.iter().sum()
     }
 
     /// Returns true if no producer is tracked.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.len == 0
+        self.chunks.is_empty()
     }
 
     /// Iterates over the producers in id order.
@@ -411,11 +423,10 @@ impl ProducerStateTable {
 
     /// Adds a decoded producer; ids must be ascending.
     pub(crate) fn push(&mut self, id: ProducerId, entry: ProducerEntry) {
-        self.internal_len += usize::from(is_internal(id.0, entry.epoch));
+        self.counts[entry.kind as usize] += 1;
         let chunk = self.chunk_mut(id.0);
         assert!(chunk.last().is_none_or(|(last, _)| *last < id.0), "producers are sorted by id");
         insert_entry(chunk, chunk.len(), (id.0, entry));
-        self.len += 1;
     }
 
     fn get(&self, id: u64) -> Option<&ProducerEntry> {
@@ -429,15 +440,14 @@ impl ProducerStateTable {
         Arc::make_mut(Arc::make_mut(&mut self.chunks).entry(id / IDS_PER_CHUNK).or_default())
     }
 
-    /// Evicts the `count` longest-idle internal keys (if `internal`) or other producers. Ties are broken by
-    /// id, so that every replica evicts the same entries.
-    fn evict_idle(&mut self, internal: bool, count: usize) {
-        let same_kind = |id: u64, entry: &ProducerEntry| is_internal(id, entry.epoch) == internal;
-        let candidates = self.iter().filter(|(id, entry)| same_kind(id.0, entry));
+    /// Evicts the `count` longest-idle producers of one kind. Ties are broken by id, so that every replica evicts
+    /// the same entries.
+    fn evict_idle(&mut self, kind: ProducerKind, count: usize) {
+        let candidates = self.iter().filter(|(_, entry)| entry.kind == kind);
         let mut order: Vec<(i64, u64)> = candidates.map(|(id, entry)| (entry.last_append_ms, id.0)).collect();
         order.sort_unstable();
         if let Some(first_kept) = order.get(count) {
-            self.remove_where(|id, entry| same_kind(id, entry) && (entry.last_append_ms, id) < *first_kept);
+            self.remove_where(|id, entry| entry.kind == kind && (entry.last_append_ms, id) < *first_kept);
         }
     }
 
@@ -453,17 +463,28 @@ impl ProducerStateTable {
             }
             !chunk.is_empty()
         });
-        self.len = self.chunks.values().map(|chunk| chunk.len()).sum();
-        self.internal_len = self.internal_entries().count();
+        let mut counts = [0; ProducerKind::COUNT];
+        self.iter().for_each(|(_, entry)| counts[entry.kind as usize] += 1);
+        self.counts = counts;
     }
 }
 
-fn is_internal(id: u64, epoch: u16) -> bool {
-    id >= ProducerStamp::FIRST_KEY_ID && epoch == ProducerStamp::INTERNAL_KEY_EPOCH
+/// True if the first sequence number of a client's batch is a checksum of its records.
+fn has_checksum(id: u64, epoch: u16) -> bool {
+    use ProducerKind::{Application, GeneratedKey, HexadecimalKey};
+    id >= ProducerStamp::FIRST_KEY_ID
+        && [Application, HexadecimalKey, GeneratedKey].map(ProducerKind::epoch).contains(&epoch)
 }
 
-fn has_checksum(id: u64, epoch: u16) -> bool {
-    id >= ProducerStamp::FIRST_KEY_ID && epoch == ProducerStamp::CHECKSUM_KEY_EPOCH
+/// Checks the batch of a producer that has one request at a time. Its sequence numbers have gaps, because not every
+/// request writes to this partition. A lower number is a late attempt of a request that has ended.
+fn check_http_producer(stamp: &ProducerStamp, existing: &ProducerEntry) -> SequenceCheckResult {
+    match existing.batches.last().filter(|last| stamp.first_sequence <= last.fingerprint) {
+        None => SequenceCheckResult::Append,
+        Some(last) => last
+            .compare(stamp, None)
+            .unwrap_or(SequenceCheckResult::OutOfOrder { expected: increment_sequence(last.fingerprint) }),
+    }
 }
 
 /// Checks an internal write whose first sequence number is a checksum of its source record. The key names the
@@ -522,231 +543,4 @@ fn decrement_sequence(sequence: u32) -> u32 {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn adopt_sets_next_sequence_only_for_unknown_producers() {
-        let mut state = ProducerStateTable::default();
-        let producer = (stamp(0, 0, 0).id, 0);
-        state.adopt(producer, 7, Offset(40), 1);
-        assert_eq!(state.check(&stamp(0, 7, 9), None), SequenceCheckResult::Append);
-        assert_eq!(
-            state.check(&stamp(0, 6, 6), None),
-            SequenceCheckResult::OutOfOrder { expected: 7 },
-            "the batch should not be treated as a duplicate"
-        );
-        state.record(&stamp(0, 7, 9), None, Offset(40), 2);
-        state.adopt(producer, 3, Offset(43), 3);
-        assert_eq!(state.check(&stamp(0, 10, 10), None), SequenceCheckResult::Append);
-        state = ProducerStateTable::default();
-        state.adopt(producer, 0, Offset(0), 1);
-        assert_eq!(state.check(&stamp(0, 0, 0), None), SequenceCheckResult::Append);
-    }
-
-    fn stamp(epoch: u16, first_sequence: u32, last_sequence: u32) -> ProducerStamp {
-        ProducerStamp { id: ProducerId(7), epoch, first_sequence, last_sequence }
-    }
-
-    /// A producer that wrote batches of two records, sequences 0–1, 2–3, …, at offsets 100, 102, ….
-    fn state_with_batches(batches: u32) -> ProducerStateTable {
-        let mut state = ProducerStateTable::default();
-        for n in 0..batches {
-            let stamp = stamp(3, 2 * n, 2 * n + 1);
-            assert_eq!(state.check(&stamp, None), SequenceCheckResult::Append);
-            state.record(&stamp, None, Offset(100 + u64::from(2 * n)), i64::from(n));
-        }
-        state
-    }
-
-    #[test]
-    fn unknown_producer_must_start_at_sequence_zero() {
-        let state = ProducerStateTable::default();
-        assert_eq!(state.check(&stamp(0, 0, 4), None), SequenceCheckResult::Append);
-        assert_eq!(state.check(&stamp(9, 0, 4), None), SequenceCheckResult::Append);
-        assert_eq!(state.check(&stamp(0, 1, 4), None), SequenceCheckResult::UnknownProducer);
-    }
-
-    #[test]
-    fn only_tracked_batches_are_detected_as_duplicates() {
-        let state = state_with_batches(18);
-        for n in 2..18 {
-            let base_offset = Offset(100 + u64::from(2 * n));
-            assert_eq!(
-                state.check(&stamp(3, 2 * n, 2 * n + 1), None),
-                SequenceCheckResult::Duplicate { base_offset }
-            );
-        }
-        assert_eq!(state.check(&stamp(3, 2, 3), None), SequenceCheckResult::OutOfOrder { expected: 36 });
-        assert_eq!(state.check(&stamp(3, 34, 34), None), SequenceCheckResult::OutOfOrder { expected: 36 });
-    }
-
-    #[test]
-    fn different_content_closes_the_epoch_but_retries_are_still_recognized() {
-        let [stored, other] = [u32::MAX, 1 << 31].map(ContentChecksum::from_bits);
-        let duplicate = |offset| SequenceCheckResult::Duplicate { base_offset: Offset(offset) };
-        let mut state = state_with_batches(1);
-        state.record(&stamp(3, 2, 3), stored, Offset(102), 1);
-        assert_eq!(state.check(&stamp(3, 0, 1), other), duplicate(100), "stored without a checksum");
-        assert_eq!(state.check(&stamp(3, 2, 3), None), duplicate(102), "retried without a checksum");
-        for reused in [stamp(3, 2, 3), stamp(3, 0, 3)] {
-            assert_eq!(state.check(&reused, other), SequenceCheckResult::Conflict);
-        }
-        state.record_conflict(ProducerId(7));
-        assert_eq!(state.check(&stamp(3, 4, 4), other), SequenceCheckResult::Conflict);
-        assert_eq!(state.check(&stamp(3, 2, 3), stored), duplicate(102));
-        for next in [stamp(4, 0, 0), stamp(4, 1, 1)] {
-            assert_eq!(state.check(&next, other), SequenceCheckResult::Append);
-            state.record(&next, other, Offset(104), 2);
-        }
-    }
-
-    #[test]
-    fn internal_key_stores_each_source_record_once() {
-        let source = |number, checksum| key(number, ProducerStamp::INTERNAL_KEY_EPOCH, checksum, checksum);
-        let duplicate = |offset| SequenceCheckResult::Duplicate { base_offset: Offset(offset) };
-        let mut state = ProducerStateTable::default();
-        let client = key(0, ProducerStamp::CHECKSUM_KEY_EPOCH, 5, 5);
-        for (offset, stamp) in (0..).zip([client, source(0, 8), source(0, 9), source(1, 0)]) {
-            assert_eq!(state.check(&stamp, None), SequenceCheckResult::Append);
-            state.record(&stamp, None, Offset(offset), 1);
-        }
-        let retries = [source(0, 8), source(0, 9), source(0, 0), source(1, 8)];
-        assert_eq!(retries.map(|retry| state.check(&retry, None)), [1, 2, 1, 3].map(duplicate));
-        assert_eq!(state.internal_len(), 2);
-    }
-
-    #[test]
-    fn a_late_retry_or_a_gap_is_no_rewind() {
-        let state = state_with_batches(18);
-        for (first, created_ms, expected) in
-            [(0, 0, false), (2, 99, false), (37, 99, false), (0, 99, true), (33, 0, true)]
-        {
-            assert_eq!(
-                state.is_rewound(&stamp(3, first, first), created_ms),
-                expected,
-                "{first} at {created_ms}"
-            );
-        }
-    }
-
-    #[test]
-    fn sequence_gap_is_out_of_order() {
-        assert_eq!(
-            state_with_batches(2).check(&stamp(3, 5, 5), None),
-            SequenceCheckResult::OutOfOrder { expected: 4 }
-        );
-        assert_eq!(state_with_batches(2).check(&stamp(3, 4, 4), None), SequenceCheckResult::Append);
-    }
-
-    #[test]
-    fn older_epoch_is_fenced_and_newer_epoch_starts_at_zero() {
-        let mut state = state_with_batches(2);
-        assert_eq!(state.check(&stamp(2, 4, 4), None), SequenceCheckResult::Fenced { current: 3 });
-        assert_eq!(state.check(&stamp(4, 4, 4), None), SequenceCheckResult::OutOfOrder { expected: 0 });
-        assert_eq!(state.check(&stamp(4, 0, 1), None), SequenceCheckResult::Append);
-        state.record(&stamp(4, 0, 1), None, Offset(200), 9);
-        // In a new epoch, a sequence of the old epoch is not a duplicate.
-        assert_eq!(state.check(&stamp(4, 2, 3), None), SequenceCheckResult::Append);
-        assert_eq!(state.check(&stamp(3, 2, 3), None), SequenceCheckResult::Fenced { current: 4 });
-    }
-
-    #[test]
-    fn sequences_wrap_at_i32_max() {
-        let mut state = ProducerStateTable::default();
-        state.record(&stamp(0, SEQUENCE_MAX - 1, SEQUENCE_MAX), None, Offset(1), 0);
-        assert_eq!(state.check(&stamp(0, 0, 3), None), SequenceCheckResult::Append);
-        let mut state = ProducerStateTable::default();
-        state.record(&stamp(0, SEQUENCE_MAX, 1), None, Offset(1), 0);
-        assert_eq!(state.check(&stamp(0, 2, 3), None), SequenceCheckResult::Append);
-        assert_eq!(state.check(&stamp(0, 0, 3), None), SequenceCheckResult::OutOfOrder { expected: 2 });
-    }
-
-    #[test]
-    fn idle_producers_expire() {
-        let mut state = state_with_batches(3);
-        state.expire(2);
-        assert_eq!(state.len(), 1);
-        state.expire(3);
-        assert!(state.is_empty());
-    }
-
-    #[test]
-    fn entries_are_compact_and_clones_share_unchanged_chunks() {
-        assert_eq!(size_of::<(u64, ProducerEntry)>(), 48);
-        let mut state = ProducerStateTable::default();
-        let stamp_for = |id| ProducerStamp { id: ProducerId(id), ..stamp(0, 0, 0) };
-        for id in 0..10 * IDS_PER_CHUNK {
-            state.record(&stamp_for(id), None, Offset(id), 5);
-        }
-        let copy = state.clone();
-        state.record(&stamp_for(3 * IDS_PER_CHUNK), None, Offset(9), 6);
-        let shared = |(original, cloned): (&Arc<ProducerEntryChunk>, &Arc<ProducerEntryChunk>)| {
-            Arc::ptr_eq(original, cloned)
-        };
-        let pairs = state.chunks.values().zip(copy.chunks.values());
-        assert_eq!(pairs.map(shared).filter(|shared| !shared).count(), 1);
-        assert_eq!((copy.oldest_ms(), copy.len()), (Some(5), state.len()));
-        state.expire(6);
-        assert_eq!((state.len(), copy.len()), (1, usize::try_from(10 * IDS_PER_CHUNK).unwrap()));
-    }
-
-    #[test]
-    fn producer_limit_evicts_only_the_longest_idle() {
-        let mut state = ProducerStateTable::default();
-        let limit = u64::try_from(PRODUCERS_MAX).unwrap();
-        for id in 0..=limit {
-            let stamp = ProducerStamp { id: ProducerId(id), ..stamp(0, 0, 0) };
-            state.record(&stamp, None, Offset(id), 5);
-        }
-        assert_eq!(state.len(), PRODUCERS_MAX + 1 - PRODUCERS_MAX / 16);
-        assert_eq!(state.iter().next().unwrap().0, ProducerId(limit / 16));
-    }
-
-    fn key(number: u64, epoch: u16, first_sequence: u32, last_sequence: u32) -> ProducerStamp {
-        let id = ProducerId(ProducerStamp::FIRST_KEY_ID + number);
-        ProducerStamp { id, epoch, first_sequence, last_sequence }
-    }
-
-    #[test]
-    fn internal_keys_do_not_evict_clients() {
-        let mut state = ProducerStateTable::default();
-        let clients = [stamp(1, 0, 0), key(0, 0, 0, 0), key(1, ProducerStamp::CHECKSUM_KEY_EPOCH, 9, 9)];
-        clients.iter().for_each(|client| state.record(client, None, Offset(3), 1));
-        for number in (2..).take(PRODUCERS_MAX + 1) {
-            state.record(&key(number, ProducerStamp::INTERNAL_KEY_EPOCH, 0, 0), None, Offset(number), 2);
-        }
-        assert_eq!(state.internal_len(), PRODUCERS_MAX + 1 - PRODUCERS_MAX / 16);
-        let mut restored = ProducerStateTable::default();
-        state.iter().for_each(|(id, entry)| restored.push(id, entry.clone()));
-        assert!(restored == state, "the restored state should count the same internal keys");
-        assert_eq!(state.oldest_internal_ms(), Some(2));
-        state.expire_internal(3);
-        assert_eq!((state.len(), state.internal_len()), (clients.len(), 0));
-        for client in clients {
-            assert_eq!(state.check(&client, None), SequenceCheckResult::Duplicate { base_offset: Offset(3) });
-        }
-    }
-
-    #[test]
-    fn idempotency_key_matches_by_checksum_and_across_feature_levels() {
-        let (internal, checksum) = (ProducerStamp::INTERNAL_KEY_EPOCH, ProducerStamp::CHECKSUM_KEY_EPOCH);
-        let retry = |first: ProducerStamp, second: ProducerStamp| {
-            let mut state = ProducerStateTable::default();
-            assert_eq!(state.check(&first, None), SequenceCheckResult::Append);
-            state.record(&first, None, Offset(5), 1);
-            state.check(&second, None)
-        };
-        let (old, new) = (key(0, 0, 0, 1), key(0, checksum, SEQUENCE_MAX, 0));
-        let internal_key = key(0, internal, 0, 1);
-        for (first, second) in [(new, new), (old, new), (new, old), (old, internal_key), (internal_key, old)]
-        {
-            assert_eq!(retry(first, second), SequenceCheckResult::Duplicate { base_offset: Offset(5) });
-        }
-        let others =
-            [key(0, checksum, 1, 2), key(0, checksum, SEQUENCE_MAX, 1), key(0, 0, 0, 0), key(0, 0, 7, 8)];
-        for other in others {
-            assert_eq!(retry(new, other), SequenceCheckResult::OutOfOrder { expected: 0 }, "{other:?}");
-        }
-    }
-}
+mod tests;

@@ -6,6 +6,7 @@ use mutant::Mutant;
 use wire::ids::{LeaderEpoch, Offset, ProducerId};
 
 use crate::leader_epochs::{EpochStart, LeaderEpochs};
+use crate::producer_kind::ProducerKind;
 use crate::producer_state::{
     MAX_TRACKED_BATCHES, ProducerBatchSequenceRange, ProducerEntry, ProducerStateTable,
 };
@@ -26,6 +27,8 @@ const PRODUCER_LEN_MIN: usize = 19;
 const BATCH_LEN: usize = 16;
 /// Set in a producer's batch count for [`ProducerEntry::has_conflict`], which requires feature level 14.
 const CONFLICT_FLAG: u8 = 0x80;
+/// Set in a producer's batch count if its epoch names a [`ProducerKind`] that requires feature level 16.
+const SDK_KIND_FLAG: u8 = 0x40;
 
 /// The position at which recovery truncates the log. Everything after it was not synced or is not referenced
 /// by the state, and is replayed from the WAL.
@@ -80,7 +83,7 @@ pub struct SegmentInfo {
 /// | 4 | since version 2: generation |
 /// | 4 | count of producers, ascending by id; then each: |
 /// | 8 + 2 + 8 | id, epoch, time of its last entry |
-/// | 1 | count of batches, 1 to [`MAX_TRACKED_BATCHES`], plus 128 after a sequence conflict; then each: |
+/// | 1 | count of batches, 1 to [`MAX_TRACKED_BATCHES`], plus 128 after a sequence conflict, plus 64 for an SDK's [`ProducerKind`]; then each: |
 /// | 4 + 4 + 8 | content checksum if the top bit is set and otherwise first sequence, last sequence, base offset |
 /// | 8 | since version 3: local start, or 0 if it is the log start |
 /// | 8 + 8 | since version 3: revision of the remote segment list, local start that commands have set |
@@ -292,8 +295,9 @@ fn put_producer(out: &mut Vec<u8>, id: ProducerId, producer: &ProducerEntry) {
     out.extend_from_slice(&producer.epoch.to_le_bytes());
     out.extend_from_slice(&producer.last_append_ms.to_le_bytes());
     let batches = producer.batches.iter().take(MAX_TRACKED_BATCHES);
-    let flag = if producer.has_conflict { CONFLICT_FLAG } else { 0 };
-    out.push(u8::try_from(batches.len()).unwrap_or(u8::MAX) | flag);
+    let conflict_flag = if producer.has_conflict { CONFLICT_FLAG } else { 0 };
+    let kind_flag = if producer.kind.is_sdk_kind() { SDK_KIND_FLAG } else { 0 };
+    out.push(u8::try_from(batches.len()).unwrap_or(u8::MAX) | conflict_flag | kind_flag);
     for batch in batches {
         out.extend_from_slice(&batch.fingerprint.to_le_bytes());
         out.extend_from_slice(&batch.last_sequence.to_le_bytes());
@@ -370,7 +374,9 @@ impl Decoder<'_> {
         let epoch = u16::from_le_bytes(self.take()?);
         let last_ms = i64::from_le_bytes(self.take()?);
         let [count] = self.take()?;
-        let (has_conflict, count) = (count & CONFLICT_FLAG != 0, usize::from(count & !CONFLICT_FLAG));
+        let kind = ProducerKind::decode(id.0, epoch, count & SDK_KIND_FLAG != 0);
+        let flags = CONFLICT_FLAG | if kind.is_sdk_kind() { SDK_KIND_FLAG } else { 0 };
+        let (has_conflict, count) = (count & CONFLICT_FLAG != 0, usize::from(count & !flags));
         if count == 0 || count > MAX_TRACKED_BATCHES {
             return Err(StateDecodeError::Inconsistent("a producer has no batches or too many"));
         }
@@ -383,7 +389,10 @@ impl Decoder<'_> {
                 base_offset: self.offset()?,
             });
         }
-        Ok((id, ProducerEntry { epoch, has_conflict, last_append_ms: last_ms, batches: batches.into() }))
+        Ok((
+            id,
+            ProducerEntry { epoch, kind, has_conflict, last_append_ms: last_ms, batches: batches.into() },
+        ))
     }
 }
 

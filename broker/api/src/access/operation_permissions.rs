@@ -39,6 +39,8 @@ operations! {
     Produce: Write Topic,
     /// Append records to several partitions atomically.
     ProduceAtomically: Write Topic,
+    /// Append records that each succeed or fail on their own.
+    ProduceIndependently: Write Topic,
     /// Read records.
     Fetch: Read Topic,
     /// Read records from partitions whose state the caller keeps between fetches.

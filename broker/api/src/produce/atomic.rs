@@ -25,8 +25,8 @@ use crate::records::produce_types::ProduceWriteOptions;
 use crate::topics::reject_internal_topic;
 use crate::transactions::lifecycle::unexpected_reply;
 use crate::{
-    Acks, CommitOffsetsRequest, Operation, PartitionProduceOutcome, PartitionRoutingScope, Principal,
-    ProduceItem, ProducePayload, ProduceReceipt, ProduceRequest, RequestContext, invalid,
+    Acks, CommitOffsetsRequest, Operation, PartitionProduceOutcome, Principal, ProduceItem, ProducePayload,
+    ProduceReceipt, ProduceRequest, RequestContext, invalid,
 };
 
 /// Added to the request deadline to get the transaction timeout, in milliseconds. If the broker crashes
@@ -156,8 +156,7 @@ impl ProduceHandler {
         let keyed = IdempotencyKeyTransaction::new(&image, principal, key, &request.items, commit.as_ref());
         add_trace_headers(context, &mut request);
         if !keyed.is_used {
-            let options =
-                ProduceWriteOptions { acks: Acks::All, reach: PartitionRoutingScope::Cluster, deadline };
+            let options = ProduceWriteOptions::durable(deadline);
             let items: Vec<_> = request.items.iter().cloned().enumerate().collect();
             let already_written = self.records.probe_key(&scoped_key, &items, options).await?;
             if already_written.contains(&true) {
@@ -182,8 +181,7 @@ impl ProduceHandler {
         commit: Option<CommitOffsetsRequest>,
         deadline: Instant,
     ) -> Result<Vec<PartitionProduceOutcome>, ApiError> {
-        let options =
-            ProduceWriteOptions { acks: Acks::All, reach: PartitionRoutingScope::Cluster, deadline };
+        let options = ProduceWriteOptions::durable(deadline);
         let mut parts = self.prepare_items(items, key, deadline).await?;
         let remaining_ms = deadline.saturating_duration_since(Instant::now()).as_millis();
         let timeout_ms =

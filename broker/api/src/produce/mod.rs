@@ -5,10 +5,13 @@
 
 pub(crate) mod atomic;
 pub(crate) mod idempotency_key_transaction;
+mod independent;
+pub(crate) mod independent_types;
 pub(crate) mod internal_txn_ids;
 mod put_key;
 pub(crate) mod split_limit;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -20,6 +23,7 @@ use wire::error_code::ErrorCode;
 use wire::topic_name;
 
 use crate::access::AccessLayer;
+use crate::access::audit::pending_entries::AdmittedRequestAudit;
 use crate::access::tracing_spans::{SpanAttributes, SpanOperation, TRACEPARENT, TRACESTATE, header_text};
 use crate::groups::ConsumerGroupLayer;
 use crate::produce::idempotency_key_transaction::IdempotencyKeyTransaction;
@@ -36,7 +40,9 @@ use crate::schemas::validator::is_unknown_id;
 use crate::schemas::validator::validation_deadline;
 use crate::topics::{TopicLayer, reject_internal_topic};
 use crate::transactions::TransactionLayer;
-use crate::{Acks, CreateTopicRequest, Operation, PartitionRoutingScope, Principal, RequestContext};
+use crate::{
+    Acks, CreateTopicRequest, Operation, PartitionRoutingScope, Principal, RequestContext, TraceParent,
+};
 
 /// Maximum length of a `tracestate` header that is kept, in bytes. The W3C standard requires no more.
 const TRACE_STATE_MAX: usize = 512;
@@ -86,7 +92,19 @@ impl ProduceHandler {
     pub fn produce(
         &self,
         context: &RequestContext,
+        request: ProduceRequest,
+    ) -> BoxFuture<'_, Result<Vec<PartitionProduceOutcome>, ApiError>> {
+        let admitted = self.access.admit(context, Operation::Produce, &[]);
+        self.run_produce(context, request, admitted, false)
+    }
+
+    /// With `is_independent`, the request is one record of [`Self::produce_independently`].
+    fn run_produce(
+        &self,
+        context: &RequestContext,
         mut request: ProduceRequest,
+        admitted: Result<AdmittedRequestAudit, ApiError>,
+        is_independent: bool,
     ) -> BoxFuture<'_, Result<Vec<PartitionProduceOutcome>, ApiError>> {
         let has_atomic_key = self.has_atomic_key(&context.principal, &request);
         if !has_atomic_key {
@@ -96,9 +114,9 @@ impl ProduceHandler {
         // Duplicates are only detected when the records are applied, so an idempotent request must wait for
         // that.
         let acks = if request.idempotency_key.is_some() { Acks::All } else { request.acks };
-        let options = ProduceWriteOptions { acks, reach: context.routing_scope, deadline: context.deadline };
+        let (reach, deadline) = (context.routing_scope, context.deadline);
+        let options = ProduceWriteOptions { acks, reach, deadline, waits_for_leader: !is_independent };
         let (principal, caller) = (context.principal.clone(), context.clone());
-        let admitted = self.access.admit(context, Operation::Produce, &[]);
         let denied =
             if admitted.is_ok() { self.authorize_items(context, &request.items) } else { Vec::new() };
         self.access.run_admitted(admitted, async move {
@@ -116,7 +134,10 @@ impl ProduceHandler {
                 return Box::pin(self.write_atomically(&caller, span, request, None)).await;
             }
             if self.access.deps().config.topics.auto_create {
-                self.create_missing_topics(&caller, &request, &denied).await;
+                let items = request.items.iter().enumerate();
+                let allowed = items.filter(|(index, _)| denied.get(*index).is_none_or(Option::is_none));
+                let topics = allowed.map(|(_, item)| item.topic.as_str()).collect();
+                self.create_missing_topics(&caller, topics).await;
             }
             if options.reach == PartitionRoutingScope::Cluster {
                 let topics = request.items.iter().map(|item| item.topic.as_str()).collect();
@@ -149,6 +170,7 @@ impl ProduceHandler {
                 ),
                 None => None,
             };
+            let key = if is_independent { key.map(IdempotencyKey::into_application_key) } else { key };
             let appended = match &key {
                 None if may_coalesce => self.records.append_unordered(items, options).await,
                 key => self.append_all(items, key.as_ref(), options, now_ms).await,
@@ -175,14 +197,18 @@ impl ProduceHandler {
         if self.access.is_unrestricted() && !items.iter().any(|item| topic_name::is_internal(&item.topic)) {
             return Vec::new();
         }
-        let authorize = |item: &ProduceItem| {
-            self.access.authorize(context, Operation::Produce, &item.topic)?;
-            if context.principal != Principal::Broker {
-                reject_internal_topic(&item.topic)?;
-            }
-            self.access.charge_quota(context, QuotaMetric::Produced, Some(&item.topic), item.payload.bytes())
-        };
-        items.iter().map(|item| authorize(item).err()).collect()
+        items
+            .iter()
+            .map(|item| self.authorize_write(context, &item.topic, item.payload.bytes()).err())
+            .collect()
+    }
+
+    fn authorize_write(&self, context: &RequestContext, topic: &str, bytes: usize) -> Result<(), ApiError> {
+        self.access.authorize(context, Operation::Produce, topic)?;
+        if context.principal != Principal::Broker {
+            reject_internal_topic(topic)?;
+        }
+        self.access.charge_quota(context, QuotaMetric::Produced, Some(topic), bytes)
     }
 
     /// Validates plain records against the schema registry, and counts them if they are rejected.
@@ -193,11 +219,14 @@ impl ProduceHandler {
         records: &[UnencodedRecord],
         deadline: Instant,
     ) -> Result<(), ApiError> {
-        self.records.validate_schemas(topic, records, deadline).inspect_err(|error| {
-            self.access.metrics().messages_received.inc_by(records.len() as u64);
-            self.access.metrics().record_failed(error.code, records.len() as u64);
-            self.access.record_rejection(caller, (ResourceKind::Topic, topic), error);
-        })
+        let validated = self.records.validate_schemas(topic, records, deadline);
+        validated.inspect_err(|error| self.count_rejection(caller, topic, records.len(), error))
+    }
+
+    fn count_rejection(&self, caller: &RequestContext, topic: &str, record_count: usize, error: &ApiError) {
+        self.access.metrics().messages_received.inc_by(record_count as u64);
+        self.access.metrics().record_failed(error.code, record_count as u64);
+        self.access.record_rejection(caller, (ResourceKind::Topic, topic), error);
     }
 
     /// Makes the rejections for a schema id retriable if this broker may have been unaware of the id.
@@ -291,23 +320,10 @@ impl ProduceHandler {
         inconclusive.map_or(Ok(key), Err)
     }
 
-    async fn create_missing_topics(
-        &self,
-        context: &RequestContext,
-        request: &ProduceRequest,
-        denied: &[Option<ApiError>],
-    ) {
+    async fn create_missing_topics(&self, context: &RequestContext, mut topics: BTreeSet<&str>) {
         let image = self.access.deps().metadata.image();
-        let mut missing = Vec::new();
-        for (index, item) in request.items.iter().enumerate() {
-            if denied.get(index).is_none_or(Option::is_none) {
-                missing.push(item.topic.as_str());
-            }
-        }
-        missing.sort_unstable();
-        missing.dedup();
-        missing.retain(|name| image.topic(name).is_none());
-        for name in missing {
+        topics.retain(|name| image.topic(name).is_none());
+        for name in topics {
             let wait = context.deadline.saturating_duration_since(Instant::now());
             let args = CreateTopicRequest { name: name.to_owned(), wait: Some(wait), ..Default::default() };
             // Another producer may have created the topic first. After any other failure, the produce itself
@@ -330,14 +346,21 @@ impl ProduceHandler {
 /// Adds the request's trace context to each record that has no `traceparent` header.
 pub(crate) fn add_trace_headers(context: &RequestContext, request: &mut ProduceRequest) {
     let Some(trace) = context.trace else { return };
-    let parent = Bytes::from(trace.to_string());
-    let state = Some(&context.trace_state).filter(|state| (1..=TRACE_STATE_MAX).contains(&state.len()));
-    let state = state.map(|state| Bytes::from(state.to_string()));
     let plain = request.items.iter_mut().filter_map(|item| match &mut item.payload {
         ProducePayload::Records(records) => Some(records),
         ProducePayload::Batches(_) => None,
     });
-    for record in plain.flatten().filter(|record| header_text(&record.headers, TRACEPARENT).is_none()) {
+    add_trace_context(trace, &context.trace_state, plain.flatten());
+}
+
+fn add_trace_context<'a>(
+    trace: TraceParent,
+    state: &str,
+    records: impl Iterator<Item = &'a mut UnencodedRecord>,
+) {
+    let parent = Bytes::from(trace.to_string());
+    let state = (1..=TRACE_STATE_MAX).contains(&state.len()).then(|| Bytes::from(state.to_owned()));
+    for record in records.filter(|record| header_text(&record.headers, TRACEPARENT).is_none()) {
         record.headers.push((TRACEPARENT.to_owned(), parent.clone()));
         record.headers.extend(state.clone().map(|state| (TRACESTATE.to_owned(), state)));
     }

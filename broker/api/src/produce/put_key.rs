@@ -18,7 +18,7 @@ use crate::records::produce_types::{
 use crate::records::validate_batches::RequestBudget;
 use crate::schemas::validator::validation_deadline;
 use crate::topics::reject_internal_topic;
-use crate::{Acks, Operation, PartitionRoutingScope, RequestContext, invalid};
+use crate::{Acks, Operation, RequestContext, invalid};
 
 impl ProduceHandler {
     /// Writes one record to its key's partition of a topic with a key index, with `acks=all`. Any broker can
@@ -124,11 +124,8 @@ impl ProduceHandler {
         match prepared.ok_or_else(|| invalid("the request contains no records", "send a record"))? {
             Ok(mut validated) => {
                 validated.key_write = Some(key_write);
-                let (acks, reach, deadline) = (Acks::All, PartitionRoutingScope::Cluster, context.deadline);
-                Ok(self
-                    .records
-                    .submit_batches(&image, validated, ProduceWriteOptions { acks, reach, deadline })
-                    .await)
+                let options = ProduceWriteOptions::durable(context.deadline);
+                Ok(self.records.submit_batches(&image, validated, options).await)
             }
             Err(rejected) => Ok(rejected),
         }

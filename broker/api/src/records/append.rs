@@ -60,8 +60,7 @@ impl RecordsLayer {
         let deadline = Instant::now() + INTERNAL_WRITE_TIMEOUT;
         let payload = ProducePayload::Records(vec![record]);
         let item = ProduceItem { topic: topic.to_owned(), partition, payload };
-        let options =
-            ProduceWriteOptions { acks: Acks::All, reach: PartitionRoutingScope::Cluster, deadline };
+        let options = ProduceWriteOptions::durable(deadline);
         let outcome = self.append([(0, item)], Some(&key), options).await.pop();
         outcome.map_or_else(
             || Err(invalid("the request contains no records", "send at least one record")),
@@ -79,8 +78,7 @@ impl RecordsLayer {
     ) -> Result<bool, ApiError> {
         let payload = ProducePayload::Records(vec![UnencodedRecord::default()]);
         let item = ProduceItem { topic: topic.to_owned(), partition: Some(partition), payload };
-        let options =
-            ProduceWriteOptions { acks: Acks::All, reach: PartitionRoutingScope::Cluster, deadline };
+        let options = ProduceWriteOptions::durable(deadline);
         Ok(self.probe_key(&IdempotencyKey::new_internal(key)?, &[(0, item)], options).await?.contains(&true))
     }
 
@@ -191,6 +189,9 @@ impl RecordsLayer {
             (Err(error), _) => Err(error),
             (Ok(()), PartitionRoutingScope::Broker) => {
                 self.produce_local(image, &topic, partition, produce).await
+            }
+            (Ok(()), PartitionRoutingScope::Cluster) if !options.waits_for_leader => {
+                self.try_produce(&topic, partition, &produce).await
             }
             (Ok(()), PartitionRoutingScope::Cluster) => {
                 self.produce_at_leader(&topic, partition, &produce).await

@@ -7,7 +7,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use disk::Disk;
 use engine::metadata::topic::config::{BASELINE_BATCH_BYTES_MAX, TopicConfig};
-use engine::partition::Acks;
 use engine::runtime::{TaskScope, TaskSubject};
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared};
@@ -16,7 +15,6 @@ use wire::api_error::ApiError;
 use wire::ids::PartitionIndex;
 use wire::topic_name;
 
-use crate::PartitionRoutingScope;
 use crate::access::audit::pending_entries::PendingAuditEntry;
 use crate::records::RecordsLayer;
 use crate::records::audit_spool::{self, AuditEntryBatch};
@@ -200,8 +198,7 @@ impl RecordsLayer {
                 partition: Some(PartitionIndex(0)),
                 payload: ProducePayload::Records(records.collect()),
             };
-            let options =
-                ProduceWriteOptions { acks: Acks::All, reach: PartitionRoutingScope::Cluster, deadline };
+            let options = ProduceWriteOptions::durable(deadline);
             let outcomes = self.append([(0, item)], Some(&key), options).await;
             outcomes.into_iter().try_for_each(|outcome| outcome.result.map(drop))
         })

@@ -238,7 +238,11 @@ impl RecordsLayer {
             topic.and_then(|topic| self.build_batches(topic, Some(queue_key.partition), records, None));
         let empty_error = || invalid("the request contains no records", "send at least one record");
         let batch = built?.pop().ok_or_else(empty_error)?;
-        let options = ProduceWriteOptions { acks: queue_key.acks, reach: queue_key.reach, deadline };
+        let options = ProduceWriteOptions {
+            acks: queue_key.acks,
+            reach: queue_key.reach,
+            ..ProduceWriteOptions::durable(deadline)
+        };
         let outcome = self.submit_batches(&image, batch, options).await;
         Ok((outcome.result, outcome.append_ms))
     }

@@ -124,7 +124,7 @@ impl RecordsLayer {
         }
     }
 
-    async fn try_produce(
+    pub(super) async fn try_produce(
         &self,
         topic: &str,
         partition: PartitionIndex,

@@ -3,13 +3,13 @@
 //! A key acts as a producer that writes a single batch to a partition. The producer id is derived from the
 //! key, so the partition's normal producer deduplication finds the batch, whichever broker receives the retry
 //! and whichever replica is leader by then. A partition remembers a producer for at least a day (15 minutes
-//! while the broker tracks more than four million), unless 61,440 other producers write to the partition in
-//! the meantime.
+//! while the broker tracks more than four million), unless 61,440 other producers of its [`ProducerKind`] write
+//! to the partition in the meantime.
 //!
 //! A client's retry is compared with what was written: different records under a used key are rejected
 //! instead of being acknowledged as duplicates. The partition compares a checksum, which outlives the
 //! records. This module also compares the records that are still in the log, which is the only check for
-//! batches written below [`feature_level::KEY_CHECKSUMS`].
+//! batches written below [`feature_level::KEY_CHECKSUMS`], and for those of HTTP producers.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -17,6 +17,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use engine::metadata::feature_level;
 use engine::metadata::image::MetadataImage;
+use engine::partition::ProducerKind;
 use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
@@ -38,6 +39,8 @@ use crate::{
 
 /// The sequence number of a probe. It is far beyond any sequence number that the batch of a key can reach.
 const PROBE_SEQUENCE: u32 = 1 << 30;
+/// Begins the keys that the Python, JavaScript and Go SDKs generate.
+const GENERATED_KEY_PREFIX: &str = "altair-sdk:";
 /// Maximum length of a key, in bytes.
 const KEY_BYTES_MAX: usize = 255;
 /// The timeout for reading the records stored under a key, which can take a moment on a new leader, and the
@@ -55,6 +58,9 @@ pub(crate) struct IdempotencyKey {
     is_probe: bool,
     /// For an internal write, a checksum of the record that it derives from; 0 if there is none.
     source_checksum: u32,
+    kind: ProducerKind,
+    /// For [`ProducerKind::HttpProducer`], the sequence number of the request.
+    sequence: u32,
 }
 
 /// How a retried write is recognized as a duplicate.
@@ -78,7 +84,8 @@ impl IdempotencyKey {
         let is_valid =
             (1..=KEY_BYTES_MAX).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_graphic());
         if is_valid {
-            return Ok(Self { text: text.to_owned(), user: None, is_probe: false, source_checksum: 0 });
+            let (text, kind) = (text.to_owned(), ProducerKind::InternalKey);
+            return Ok(Self { text, user: None, is_probe: false, source_checksum: 0, kind, sequence: 0 });
         }
         Err(invalid(
             "invalid idempotency key: must be 1 to 255 visible ASCII characters",
@@ -104,7 +111,34 @@ impl IdempotencyKey {
     ) -> Result<Self, ApiError> {
         let name =
             if image.feature_level >= feature_level::PER_USER_IDEMPOTENCY { principal.name() } else { "" };
-        Ok(Self { user: Some(name.to_owned()), ..Self::new_internal(text)? })
+        let kind = match text {
+            _ if image.feature_level < feature_level::SDK_PRODUCERS => ProducerKind::Application,
+            _ if text.starts_with(GENERATED_KEY_PREFIX) => ProducerKind::GeneratedKey,
+            // The Rust SDK and older releases of the others generate these, but so does an application that uses MD5.
+            _ if text.len() == 32 && text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f')) => {
+                ProducerKind::HexadecimalKey
+            }
+            _ => ProducerKind::Application,
+        };
+        Ok(Self { user: Some(name.to_owned()), kind, ..Self::new_internal(text)? })
+    }
+
+    /// Creates the key under which one request of an HTTP producer writes its records for a topic. All of the
+    /// producer's requests share one entry in a partition. Requires [`feature_level::SDK_PRODUCERS`].
+    pub(crate) fn for_http_producer(
+        producer_id: &str,
+        sequence: u32,
+        topic: &str,
+        principal: &Principal,
+    ) -> Self {
+        // No other key contains a space. The topic matters because all delayed records share the schedule topic.
+        let (text, user) = (format!("{producer_id} {topic}"), Some(principal.name().to_owned()));
+        Self { text, user, is_probe: false, source_checksum: 0, kind: ProducerKind::HttpProducer, sequence }
+    }
+
+    /// Marks a key that is known to be an application's, whatever it looks like.
+    pub(crate) fn into_application_key(self) -> Self {
+        Self { kind: ProducerKind::Application, ..self }
     }
 
     /// Returns true if the key is scoped to a user.
@@ -136,7 +170,14 @@ impl IdempotencyKey {
     /// The partition for records without a record key. It is derived from the idempotency key, so that a
     /// retry reaches the same partition.
     pub(crate) fn partition(&self, partition_count: u32) -> PartitionIndex {
-        partition_for_key(self.text.as_bytes(), partition_count)
+        match self.kind {
+            // Hashing spreads the records evenly even if the producer writes to several topics in turn.
+            ProducerKind::HttpProducer => partition_for_key(
+                &[self.text.as_bytes(), &self.sequence.to_le_bytes()].concat(),
+                partition_count,
+            ),
+            _ => partition_for_key(self.text.as_bytes(), partition_count),
+        }
     }
 
     /// Sets the producer id, epoch and base sequence of a batch that holds `records`, which belong to the
@@ -153,9 +194,8 @@ impl IdempotencyKey {
             // A probe. The partition always rejects this sequence number, and the error shows whether it knows the producer.
             DedupMode::Probe => (0, PROBE_SEQUENCE),
             _ if feature_level < feature_level::KEY_CHECKSUMS => (0, 0),
-            DedupMode::ByContent { compare_times } => {
-                (ProducerStamp::CHECKSUM_KEY_EPOCH, checksum(records, compare_times))
-            }
+            _ if self.kind == ProducerKind::HttpProducer => (self.kind.epoch(), self.sequence),
+            DedupMode::ByContent { compare_times } => (self.kind.epoch(), checksum(records, compare_times)),
             DedupMode::ByKey if feature_level >= feature_level::CONTENT_CHECKSUMS => {
                 (ProducerStamp::INTERNAL_KEY_EPOCH, self.source_checksum)
             }

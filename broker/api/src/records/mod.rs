@@ -6,7 +6,7 @@ mod audit_spool;
 pub(crate) mod audit_writer;
 pub(crate) mod batch_preparation;
 mod coalesce;
-mod coalesce_queue;
+pub(crate) mod coalesce_queue;
 pub(crate) mod epoch_end;
 mod fetch;
 pub(crate) mod fetch_filter;

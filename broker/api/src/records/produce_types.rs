@@ -114,4 +114,13 @@ pub(crate) struct ProduceWriteOptions {
     pub(crate) acks: Acks,
     pub(crate) reach: PartitionRoutingScope,
     pub(crate) deadline: Instant,
+    /// If false, a write that cannot reach the partition's leader fails at once.
+    pub(crate) waits_for_leader: bool,
+}
+
+impl ProduceWriteOptions {
+    /// Writes to any partition of the cluster, and waits for a majority of its replicas.
+    pub(crate) fn durable(deadline: Instant) -> Self {
+        Self { acks: Acks::All, reach: PartitionRoutingScope::Cluster, deadline, waits_for_leader: true }
+    }
 }

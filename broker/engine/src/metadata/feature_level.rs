@@ -188,6 +188,8 @@ features! {
 
     /// Heartbeats carry the broken links of their sender.
     LINK_REPORTS = crate::raft::LINK_REPORTS_LEVEL, "a broker outside the connected majority sends its clients to other brokers";
+    /// Adds three values of [`crate::partition::ProducerKind`], and a flag of the entries that a mirror writes.
+    SDK_PRODUCERS = 16, "concurrent SDK calls share requests, and do not evict idempotency keys or Kafka producers";
 }
 
 /// The released builds, each with the highest level that it supports. Every release adds an entry. All of them

@@ -1,6 +1,6 @@
 //! The limits on the state of one partition, and how much of each a replica uses.
 
-use partition_log::{MAX_REMOTE_SEGMENTS, MAX_SMALL_SEGMENTS, PRODUCERS_MAX};
+use partition_log::{MAX_REMOTE_SEGMENTS, MAX_SMALL_SEGMENTS, PRODUCERS_MAX, ProducerKind};
 
 use super::replica::Replica;
 use crate::metadata::limits::{LimitUsage, RETRY_WINDOW_MS, StateLimit, limits};
@@ -30,9 +30,10 @@ impl Replica {
         let (producers, remote) = (inner.log.producers().clone(), inner.log.remote_segments());
         let (aborted, segments) = (inner.transactions.aborted().len(), inner.log.segment_count());
         drop(inner);
-        let count_recent = || producers.count_active_since(self.core().now_ms() - RETRY_WINDOW_MS);
+        let kind = ProducerKind::Application;
+        let count_recent = || producers.count_active_since(kind, self.core().now_ms() - RETRY_WINDOW_MS);
         [
-            PRODUCERS.usage_with_eviction(producers.len() - producers.internal_len(), count_recent),
+            PRODUCERS.usage_with_eviction(producers.count(kind), count_recent),
             ABORTED_TRANSACTIONS.usage(aborted),
             SEGMENTS.usage(segments),
             REMOTE_SEGMENTS.usage(remote.len()),

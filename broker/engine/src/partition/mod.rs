@@ -55,7 +55,7 @@ pub use manager::PartitionManager;
 pub use manager_context::PartitionManagerArgs;
 pub use mirror::append_copy::WriteModeStatus;
 pub use mirror::write_mode::{WriteMode, WriteModeState};
-pub use partition_log::{BufferBackedBatches, CompactionBounds, ContentChecksum};
+pub use partition_log::{BufferBackedBatches, CompactionBounds, ContentChecksum, ProducerKind};
 pub use produce::batch_checksums::{is_slow_to_decompress, run_blocking_in_place};
 pub use produce::batch_result::{BatchOutcome, EntryApplyReply, is_sequence_conflict};
 pub use produce::produce_types::{Acks, KeyCondition, KeyWrite, PartitionProduceRequest, ProduceReceipt};

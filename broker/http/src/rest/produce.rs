@@ -1,6 +1,7 @@
-//! REST operations that produce records: a single JSON record, a batch, or a raw request body.
+//! REST operations that produce records: a single JSON record, a batch, independent records, or a raw request body.
 
 mod batch_splitting;
+mod independent;
 mod record_writer;
 mod request_body;
 
@@ -10,7 +11,7 @@ use http::StatusCode;
 use schemars::JsonSchema;
 use serde::Serialize;
 use wire::api_error::ApiError;
-use wire::ids::{Offset, PartitionIndex};
+use wire::ids::PartitionIndex;
 
 use super::framework::argument_lookup;
 use super::framework::operation_definition::{BodySchema, JsonResponse, RestRequest, operations};
@@ -19,6 +20,8 @@ use super::framework::time_format::{DurationOrNone, HumanDuration, UtcTimestamp}
 use super::schema_conversion::{RecordSchemas, encode_records};
 use super::write_request_headers::{IDEMPOTENCY_KEY, idempotency_key, parse_time_header, record_headers};
 use crate::problem_json::{BodyErrorLocation, HttpProblem, ProblemDocument};
+use crate::response::NDJSON;
+use independent::{IndependentRecordsBody, IndependentResults};
 use request_body::{ProduceBatchBody, ProduceBatchRecord};
 
 pub(super) use record_writer::stored_timestamp;
@@ -57,6 +60,10 @@ operations! {
     "POST /api/v1/messages/batch" "Produce a batch of records to a topic"
         => with_json_body(produce_batch), headers(IDEMPOTENCY_HEADERS),
         responds_with(StatusCode::MULTI_STATUS, BodySchema::json::<ProduceBatchResult>());
+    "POST /api/v1/messages/independent"
+        "Produce records that each succeed or fail on their own, and stream their results"
+        => raw(independent::produce), accepts(BodySchema::json::<IndependentRecordsBody>()),
+        responds_with(StatusCode::OK, BodySchema::new::<IndependentResults>(NDJSON));
     "POST /api/v1/topics/{topic}/messages"
         "Produce the raw request body as a record value; each `Altair-Header-<name>` becomes a record \
              header"
@@ -134,10 +141,7 @@ async fn write_one(
     let written =
         write_records(api, context, (&topic, acks, key), vec![(partition, record)], false).await?.pop();
     let mut written = written.ok_or_else(argument_lookup::missing_result)??;
-    if let (true, Some(partition), Some(offset)) = (written.duplicate, written.partition, written.offset) {
-        let time = stored_timestamp(api, context, &topic, partition, Offset(offset)).await;
-        written.timestamp_ms = time.unwrap_or(written.timestamp_ms);
-    }
+    written.restore_timestamp(api, context).await;
     Ok(written)
 }
 

@@ -245,21 +245,11 @@ impl QueueLayer {
             }]);
         };
         let image = self.access.deps().metadata.image();
-        if records.iter().any(|record| !record.delay.is_zero()) {
-            self.check_cluster_time(&image)?;
-        }
         let (mut immediate, mut delayed) = ((Vec::new(), Vec::new()), (Vec::new(), Vec::new()));
         for (index, record) in records.into_iter().enumerate() {
-            let time = delivery_time(&record, is_idempotent, now_ms)?;
-            let (records, indexes) = if time.is_some() { &mut delayed } else { &mut immediate };
-            let mut record = with_expiry(record, time.unwrap_or(now_ms));
-            if let Some(at_ms) = time {
-                let target = self.routing.topic(&image, &topic)?;
-                reject_if_read_only(&image, target)?;
-                let id = Some(target.id).filter(|_| image.feature_level >= feature_level::DELAYED_TOPIC_IDS);
-                record = with_schedule_headers(record, &topic, id, partition, at_ms);
-                self.records.validate_record(target, partition, &record)?;
-            }
+            let (record, is_delayed) =
+                self.resolve_times(&image, (&topic, partition), record, is_idempotent, now_ms)?;
+            let (records, indexes) = if is_delayed { &mut delayed } else { &mut immediate };
             records.push(record);
             indexes.push(index);
         }
@@ -280,6 +270,30 @@ impl QueueLayer {
             });
         }
         Ok(parts)
+    }
+
+    /// Converts the delay and the TTL of a record to headers. Also returns whether it belongs in the schedule topic,
+    /// in which case it has been validated for its target topic.
+    pub(crate) fn resolve_times(
+        &self,
+        image: &MetadataImage,
+        (topic, partition): (&str, Option<PartitionIndex>),
+        record: UnencodedRecord,
+        is_idempotent: bool,
+        now_ms: i64,
+    ) -> Result<(UnencodedRecord, bool), ApiError> {
+        if !record.delay.is_zero() {
+            self.check_cluster_time(image)?;
+        }
+        let Some(at_ms) = delivery_time(&record, is_idempotent, now_ms)? else {
+            return Ok((with_expiry(record, now_ms), false));
+        };
+        let target = self.routing.topic(image, topic)?;
+        reject_if_read_only(image, target)?;
+        let id = Some(target.id).filter(|_| image.feature_level >= feature_level::DELAYED_TOPIC_IDS);
+        let record = with_schedule_headers(with_expiry(record, at_ms), topic, id, partition, at_ms);
+        self.records.validate_record(target, partition, &record)?;
+        Ok((record, true))
     }
 
     /// Fails while the time is uncertain. A delay that is added to a wrong time could hold a record for days.
@@ -580,7 +594,7 @@ pub(crate) fn unwrap_delayed(
 
 /// Converts the outcome of a write to the schedule topic for the client: the records get schedule ids, but no
 /// offsets in the target topic yet.
-fn to_scheduled_outcome(
+pub(crate) fn to_scheduled_outcome(
     mut outcome: PartitionProduceOutcome,
     topic: &str,
     partition: Option<PartitionIndex>,

@@ -23,9 +23,7 @@ use crate::records::batch_preparation::ValidatedBatches;
 use crate::records::idempotency::IdempotencyKey;
 use crate::records::produce_types::ProduceWriteOptions;
 use crate::records::validate_batches::RequestBudget;
-use crate::{
-    Acks, PartitionProduceOutcome, PartitionRoutingScope, ProduceItem, ProducePayload, UnencodedRecord,
-};
+use crate::{PartitionProduceOutcome, ProduceItem, ProducePayload, UnencodedRecord};
 
 /// Upper bound on the per-batch overhead in a Raft log entry, in bytes.
 const BATCH_OVERHEAD_BYTES: usize = 64;
@@ -96,8 +94,7 @@ impl QueueLayer {
         batches: Vec<BatchesWithRecordIndexes>,
         deadline: Instant,
     ) -> Vec<(usize, Result<(), ApiError>)> {
-        let options =
-            ProduceWriteOptions { acks: Acks::All, reach: PartitionRoutingScope::Cluster, deadline };
+        let options = ProduceWriteOptions::durable(deadline);
         let (mut results, mut result) = (Vec::new(), Ok(()));
         for (indexes, part) in merge_into_entries(batches) {
             if result.is_ok() {

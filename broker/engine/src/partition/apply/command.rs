@@ -46,6 +46,8 @@ const COMPACT_ITEM_LEN: usize = 3 * 8;
 const FLAG_KEEP_IDLE_PRODUCERS: u16 = 1;
 /// Header flag that makes an append a [`Command::AppendWithChecksums`].
 const FLAG_CHECKSUMS: u16 = 2;
+/// Header flag that encodes `has_sdk_kinds` of a [`Command::Copy`].
+const FLAG_SDK_KINDS: u16 = 4;
 
 /// A decoded Raft entry body of a partition.
 ///
@@ -53,7 +55,7 @@ const FLAG_CHECKSUMS: u16 = 2;
 /// |---|---|---|
 /// | 0 | 1 | version = 1 |
 /// | 1 | 1 | kind: 1 append, 2 set log start, 3 expire producers, 4 queues, 5 set initial offset, 6 adopt producer, 7 compact, 8 transactions, 9 expire internal keys, 10 append at, 11 set write mode, 12 copy, 13 tiering |
-/// | 2 | 2 | flags: 1 = [`IdleProducerAction::Keep`], 2 = with checksums; appends only |
+/// | 2 | 2 | flags of an append: 1 = [`IdleProducerAction::Keep`], 2 = with checksums; of a copy: 4 = with SDK kinds |
 /// | 4 | 8 | time_ms i64: cluster time of the proposal |
 /// | 12 | 4 | item count |
 /// | 16 | … | count × (length u32, bytes) |
@@ -116,7 +118,7 @@ pub enum Command {
         /// Cutoff time: a producer expires if its last batch was in an entry older than this.
         before_ms: i64,
     },
-    /// Like [`Command::ExpireProducers`], but only for the broker's internal idempotency keys. Requires
+    /// Like [`Command::ExpireProducers`], but only for the entries of the broker and the SDKs. Requires
     /// feature level 12.
     ExpireInternalKeys {
         /// Cluster time of the proposal, in Unix milliseconds.
@@ -189,6 +191,9 @@ pub enum Command {
         offset: Offset,
         /// The new log start offset. It can exceed the log end, and then moves it, only if there are no batches.
         log_start: Offset,
+        /// Whether the batches of SDKs count toward their own [`partition_log::ProducerKind`]. Requires feature level
+        /// 16: the source cluster may be newer than this one, whose replicas must all evict the same keys.
+        has_sdk_kinds: bool,
         /// One RecordBatch v2 each, validated before the proposal.
         batches: Vec<Bytes>,
     },
@@ -268,10 +273,11 @@ impl Command {
                 let item = [&[*mode as u8][..], &generation.to_le_bytes()].concat();
                 encode_batch_items(KIND_SET_WRITE_MODE, 0, *time_ms, &[item.into()]).body
             }
-            Self::Copy { time_ms, generation, offset, log_start, batches } => {
+            Self::Copy { time_ms, generation, offset, log_start, has_sdk_kinds, batches } => {
                 let first = [*generation, offset.0, log_start.0].map(u64::to_le_bytes).concat();
                 let items = [&[Bytes::from(first)], batches.as_slice()].concat();
-                encode_batch_items(KIND_COPY, 0, *time_ms, &items).body
+                let flags = if *has_sdk_kinds { FLAG_SDK_KINDS } else { 0 };
+                encode_batch_items(KIND_COPY, flags, *time_ms, &items).body
             }
             Self::Tiering { time_ms, change } => encode_item(KIND_TIERING, *time_ms, &change.encode()),
             Self::SetLogStart { time_ms, log_start } => {
@@ -325,7 +331,7 @@ impl Command {
         }
         let flags = u16::from_le_bytes([f0, f1]);
         let idle_policy = match (flags, kind) {
-            (0, _) => IdleProducerAction::Expire,
+            (0, _) | (FLAG_SDK_KINDS, KIND_COPY) => IdleProducerAction::Expire,
             (FLAG_KEEP_IDLE_PRODUCERS | FLAG_CHECKSUMS, KIND_APPEND) => IdleProducerAction::Keep,
             _ => return Err(CommandDecodeError::Flags(flags)),
         };
@@ -385,7 +391,7 @@ impl Command {
                 let mode = WriteMode::from_code(mode).ok_or(CommandDecodeError::Malformed)?;
                 Ok(Self::SetWriteMode { time_ms, mode, generation: u64::from_le_bytes(generation) })
             }
-            KIND_COPY => decode_copy(time_ms, &batches),
+            KIND_COPY => decode_copy(time_ms, flags == FLAG_SDK_KINDS, &batches),
             KIND_TIERING => decode_tiering(time_ms, &batches),
             other => Err(CommandDecodeError::Kind(other)),
         }
@@ -402,12 +408,12 @@ fn decode_append_with_checksums(time_ms: i64, items: &[Bytes]) -> Result<Command
     Ok(Command::AppendWithChecksums { time_ms, checksums, batches: batches.to_vec() })
 }
 
-fn decode_copy(time_ms: i64, items: &[Bytes]) -> Result<Command, CommandDecodeError> {
+fn decode_copy(time_ms: i64, has_sdk_kinds: bool, items: &[Bytes]) -> Result<Command, CommandDecodeError> {
     let (first, batches) = items.split_at_checked(1).ok_or(CommandDecodeError::Malformed)?;
     let first: [u8; COPY_ITEM_LEN] = single_item(first)?;
     let number = |at: usize| u64::from_le_bytes(first[at..].first_chunk().copied().unwrap_or_default());
     let (generation, offset, log_start) = (number(0), Offset(number(8)), Offset(number(16)));
-    Ok(Command::Copy { time_ms, generation, offset, log_start, batches: batches.to_vec() })
+    Ok(Command::Copy { time_ms, generation, offset, log_start, has_sdk_kinds, batches: batches.to_vec() })
 }
 
 fn decode_tiering(time_ms: i64, items: &[Bytes]) -> Result<Command, CommandDecodeError> {
@@ -582,12 +588,22 @@ mod tests {
         assert_eq!(Command::decode(&Bytes::from(golden)), Err(CommandDecodeError::Malformed));
 
         let (offset, log_start, batches) = (Offset(4), Offset(5), vec![Bytes::from_static(b"ab")]);
-        let command = Command::Copy { time_ms: 1, generation: 3, offset, log_start, batches };
+        let copy = |has_sdk_kinds| Command::Copy {
+            time_ms: 1,
+            generation: 3,
+            offset,
+            log_start,
+            has_sdk_kinds,
+            batches: batches.clone(),
+        };
         let mut golden = vec![1, 12, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0, 24, 0, 0, 0];
         golden.extend([3, 0, 0, 0, 0, 0, 0, 0, 4, 0, 0, 0, 0, 0, 0, 0, 5, 0, 0, 0, 0, 0, 0, 0]);
         golden.extend([2, 0, 0, 0, b'a', b'b']);
-        assert_eq!(command.encode().as_ref(), golden);
-        assert_eq!(Command::decode(&Bytes::from(golden)), Ok(command));
+        for (flags, command) in [(0, copy(false)), (4, copy(true))] {
+            golden[2] = flags;
+            assert_eq!(command.encode().as_ref(), golden);
+            assert_eq!(Command::decode(&Bytes::from(golden.clone())), Ok(command));
+        }
     }
 
     #[test]

@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 use mutant::Mutant;
-use partition_log::{ContentChecksum, LogError, TieringChange, WalBatchLocation};
+use partition_log::{ContentChecksum, LogError, ProducerKind, TieringChange, WalBatchLocation};
 use raft_store::EntryLocation;
 use raft_store::envelope_codec::CodecError;
 use wire::ids::{LeaderEpoch, Offset};
@@ -82,7 +82,7 @@ pub(super) fn apply_command(
             }
             append(inner, time_ms, batches, &[])
         }
-        Command::Copy { time_ms, generation, offset, log_start, batches } => {
+        Command::Copy { time_ms, generation, offset, log_start, has_sdk_kinds, batches } => {
             if let Some(rejection) = check_copy(inner, generation, offset) {
                 return Ok(EntryApplyReply { outcomes: vec![rejection] });
             }
@@ -90,7 +90,7 @@ pub(super) fn apply_command(
                 skip_removed_records(inner, log_start)?;
             }
             let reply = apply_batches(inner, batches, body.len(), location, |inner, _, batch, copy| {
-                apply_copied_batch(inner, batch, epoch, time_ms, copy)
+                apply_copied_batch(inner, batch, has_sdk_kinds, epoch, time_ms, copy)
             })?;
             inner.write_mode.has_copied = true;
             apply_log_start(inner, log_start.min(inner.end())).map(|_| reply)
@@ -381,6 +381,7 @@ pub(crate) fn with_other_timestamp(batch: &[u8]) -> Bytes {
 fn apply_copied_batch(
     inner: &mut AppliedReplicaState,
     batch: Bytes,
+    has_sdk_kinds: bool,
     epoch: LeaderEpoch,
     time_ms: i64,
     copy: Option<&WalBatchLocation>,
@@ -395,7 +396,8 @@ fn apply_copied_batch(
         && stamp.id.0 >= ProducerStamp::FIRST_KEY_ID
         && stamp.epoch != ProducerStamp::INTERNAL_KEY_EPOCH
     {
-        inner.log.producers_mut().record(&stamp, None, end, time_ms);
+        let kind = if has_sdk_kinds { ProducerKind::of(&stamp) } else { ProducerKind::Application };
+        inner.log.producers_mut().record_as(kind, &stamp, None, end, time_ms);
     }
     Ok(BatchOutcome::Appended { base_offset: end })
 }

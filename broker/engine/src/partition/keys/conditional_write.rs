@@ -9,7 +9,7 @@
 use std::time::Duration;
 
 use mutant::Mutant;
-use partition_log::ProducerStateTable;
+use partition_log::{ProducerKind, ProducerStateTable};
 use tokio::time::{Instant, timeout_at};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
@@ -137,7 +137,8 @@ impl Replica {
         let since_ms = core.now_ms().saturating_sub(age_ms);
         let may_have_expired = age_ms >= HARD_LIMIT_EXPIRY_MS;
         if may_have_expired
-            || producers.is_some_and(|producers| count_newer_keys(&producers, since_ms) >= REMEMBERED_KEYS)
+            || producers
+                .is_some_and(|producers| count_newer_keys(&producers, &stamp, since_ms) >= REMEMBERED_KEYS)
         {
             return Err(outcome_unknown(
                 "the partition may no longer store the idempotency key of an earlier attempt, so a \
@@ -148,14 +149,11 @@ impl Replica {
     }
 }
 
-/// Counts the clients' producers and idempotency keys that have written since `since_ms`.
-fn count_newer_keys(producers: &ProducerStateTable, since_ms: i64) -> usize {
-    let is_internal =
-        |id: u64, epoch: u16| id >= ProducerStamp::FIRST_KEY_ID && epoch == ProducerStamp::INTERNAL_KEY_EPOCH;
-    producers
-        .iter()
-        .filter(|(id, entry)| entry.last_append_ms >= since_ms && !is_internal(id.0, entry.epoch))
-        .count()
+/// Counts the entries since `since_ms` that can have evicted an idempotency key. An attempt below feature level 16
+/// was stored as an application's key, whatever its kind is now.
+fn count_newer_keys(producers: &ProducerStateTable, key: &ProducerStamp, since_ms: i64) -> usize {
+    let count = |kind| producers.count_active_since(kind, since_ms);
+    count(ProducerKind::of(key)).max(count(ProducerKind::Application))
 }
 
 /// Compares a condition with the offset of the key's value.
@@ -195,7 +193,7 @@ mod tests {
             number += 1;
         }
         let newest_evicted_ms = (number - producers.len() as u64 - 1).cast_signed();
-        assert!(count_newer_keys(&producers, newest_evicted_ms) >= REMEMBERED_KEYS);
-        assert!(count_newer_keys(&producers, newest_evicted_ms + 100) < REMEMBERED_KEYS);
+        assert!(count_newer_keys(&producers, &stamp(0), newest_evicted_ms) >= REMEMBERED_KEYS);
+        assert!(count_newer_keys(&producers, &stamp(0), newest_evicted_ms + 100) < REMEMBERED_KEYS);
     }
 }

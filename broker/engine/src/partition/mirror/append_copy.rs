@@ -8,6 +8,7 @@ use wire::ids::Offset;
 use wire::record::BatchHeader;
 
 use super::write_mode::{WriteMode, WriteModeState};
+use crate::metadata::feature_level;
 use crate::partition::apply::command::Command;
 use crate::partition::produce::batch_result::BatchOutcome;
 use crate::partition::produce::produce_types::Acks;
@@ -87,9 +88,10 @@ impl Replica {
                 Some(last) => BatchHeader::parse(last)?.next_offset(),
                 None => offset.max(log_start),
             };
+            let time_ms = self.core().now_ms();
+            let has_sdk_kinds = self.core().metadata.image().feature_level >= feature_level::SDK_PRODUCERS;
             let body =
-                Command::Copy { time_ms: self.core().now_ms(), generation, offset, log_start, batches }
-                    .encode();
+                Command::Copy { time_ms, generation, offset, log_start, has_sdk_kinds, batches }.encode();
             let outcomes = self.propose_entry(&body, deadline).await?.outcomes;
             if outcomes.iter().any(|outcome| matches!(outcome, BatchOutcome::ReadOnly { .. })) {
                 let message = format!("partition {} is no longer being mirrored", self.name());

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt as _;
+use partition_log::ProducerKind;
 use tokio::time::Instant;
 
 use crate::metadata::feature_level;
@@ -49,15 +50,14 @@ async fn expire_producers(shared: &PartitionManagerContext, memory: &MemoryLimit
     }
     let Ok(now_ms) = shared.groups.peers().time().for_removal() else { return };
     let replicas = shared.replicas.all_by_group();
-    let (mut total, mut internal) = (0, 0);
+    let (mut total, mut known) = (0, 0);
     for replica in &replicas {
         let inner = replica.core().log.lock();
         total += inner.log.producers().len();
-        internal += inner.log.producers().internal_len();
+        known += inner.log.producers().count(ProducerKind::Application);
     }
-    // Under memory pressure the broker's internal keys expire first. They never shorten the deduplication
-    // window of clients.
-    let known = total - internal;
+    // Under memory pressure the entries of the broker and the SDKs expire first. They never shorten the
+    // deduplication window of applications.
     let [internal_expiry_ms, expiry_ms] = [total, known].map(|count| expiry_for_count(count, memory));
     if expiry_ms == HARD_LIMIT_EXPIRY_MS {
         tracing::warn!(

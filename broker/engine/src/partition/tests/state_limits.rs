@@ -1,5 +1,6 @@
 //! Tests that state at its limits survives a restart and reaches a new replica. The tests build it directly.
 
+use partition_log::ProducerKind::{GeneratedKey, HexadecimalKey, HttpProducer, InternalKey};
 use partition_log::{
     AppendTimeRange, MAX_REMOTE_SEGMENTS, MAX_TRACKED_BATCHES, PRODUCERS_MAX, PartitionLog, RemoteSegment,
     TieringChange,
@@ -26,7 +27,7 @@ async fn wait_for_newest_level(brokers: &[TestBroker]) {
     .await;
 }
 
-/// Fills the producer table, including its part for the broker's own writes.
+/// Fills the producer table, including its parts for the broker and the SDKs.
 fn fill_producers(log: &mut PartitionLog, time_ms: i64) {
     for number in 0..PRODUCERS_MAX as u64 {
         let stamp = |id, epoch, sequence| ProducerStamp {
@@ -36,9 +37,9 @@ fn fill_producers(log: &mut PartitionLog, time_ms: i64) {
             last_sequence: sequence,
         };
         let batches = (0..).take(MAX_TRACKED_BATCHES).map(|sequence| stamp(number, 0, sequence));
-        for stamp in
-            batches.chain([stamp(ProducerStamp::FIRST_KEY_ID + number, ProducerStamp::INTERNAL_KEY_EPOCH, 0)])
-        {
+        let keys = [InternalKey, HexadecimalKey, GeneratedKey, HttpProducer]
+            .map(|kind| stamp(ProducerStamp::FIRST_KEY_ID + 4 * number + kind as u64, kind.epoch(), 0));
+        for stamp in batches.chain(keys) {
             log.producers_mut().record(&stamp, None, Offset(number), time_ms);
         }
     }

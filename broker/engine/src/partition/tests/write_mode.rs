@@ -96,6 +96,7 @@ async fn delayed_entries_of_another_write_mode_have_no_effect() {
     propose(&broker, MirrorCommand::Change(MIRROR, MirrorChange::Failover), WriteMode::Writable).await;
     apply(Entry::SetWriteMode { time_ms: 0, mode: WriteMode::Mirroring, generation }).await;
     let late = Entry::Copy {
+        has_sdk_kinds: true,
         time_ms: 0,
         generation,
         offset: Offset(2),

@@ -17,7 +17,7 @@ use super::read_session::{
 };
 use super::sse::{self, EVENT_STREAM};
 use crate::problem_json::HttpProblem;
-use crate::response::{HttpResponse, ResponseBodyStreamError, full_response, streaming_response};
+use crate::response::{HttpResponse, NDJSON, ResponseBodyStreamError, full_response, streaming_response};
 use crate::rest::framework::operation_definition::{BodySchema, JSON, RestRequest, operations};
 use crate::rest::framework::query_params::ParameterSpec;
 use crate::rest::record_json::{RecordDocument, append_json_line};
@@ -29,7 +29,6 @@ pub(crate) const DEFAULT_PAGE_SIZE: usize = 100;
 pub(crate) const MAX_PAGE_BYTES: usize = 8 << 20;
 /// A page with few matches ends after this time, and the next page continues the scan.
 const PAGE_TIME_BUDGET: Duration = Duration::from_secs(10);
-const NDJSON: &str = "application/x-ndjson";
 
 const PARAMETERS: &[ParameterSpec] = &[
     ParameterSpec::text(

@@ -45,12 +45,21 @@ impl ProduceRecordResult {
         Self { topic, partition, offset, timestamp_ms, duplicate, schedule_id: None, in_memory }
     }
 
+    /// Gives a duplicate that is alone in its batch the timestamp of the stored record.
+    pub(super) async fn restore_timestamp(&mut self, api: &Api, context: &RequestContext) {
+        if let (true, Some(partition), Some(offset)) = (self.duplicate, self.partition, self.offset) {
+            let stored =
+                Box::pin(stored_timestamp(api, context, &self.topic, partition, Offset(offset))).await;
+            self.timestamp_ms = stored.unwrap_or(self.timestamp_ms);
+        }
+    }
+
     /// Builds the result for the record at position `number` among those written together. `sent_ms` is the
     /// timestamp that the client supplied, or 0.
     ///
     /// # Errors
     /// The error that prevented the write.
-    fn from_outcome(
+    pub(super) fn from_outcome(
         api: &Api,
         outcome: &PartitionProduceOutcome,
         number: u64,

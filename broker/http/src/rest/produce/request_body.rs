@@ -38,7 +38,7 @@ macro_rules! message {
         #[derive(Deserialize, JsonSchema)]
         #[serde(deny_unknown_fields)]
         $visible struct $name {
-            $($(#[$meta])* $field: $kind,)*
+            $($(#[$meta])* pub(super) $field: $kind,)*
             /// The record value. A string is written as its text, null as a null value, and anything else as
             /// JSON.
             #[serde(default, deserialize_with = "nullable_json")]
@@ -113,6 +113,24 @@ message! {
 message! {
     /// One record of a batch.
     pub(super) struct ProduceBatchRecord {}
+}
+
+message! {
+    /// A record that succeeds or fails on its own.
+    pub(super) struct IndependentRecordBody {
+        /// The topic name.
+        topic: String,
+        /// Has no effect: every record is acknowledged as with `all`.
+        #[serde(default, rename = "acks")]
+        _acks: WriteAcks,
+        /// Like the `Idempotency-Key` header of a request with only this record. The record is then not ordered with
+        /// the others in the request.
+        idempotency_key: Option<String>,
+        /// Like the `traceparent` header of a request with only this record.
+        traceparent: Option<String>,
+        /// Like the `tracestate` header of a request with only this record.
+        tracestate: Option<String>,
+    }
 }
 
 /// A batch of records to produce to one topic.
