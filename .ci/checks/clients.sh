@@ -39,7 +39,7 @@ define workers quick,full 'The queue workers and first examples of all SDKs [--h
 check_workers() {
   require node npm go
   use_test_build
-  if is_full; then set -- --jobs 10000 --long-job 60 --examples python js go rust java "$@"; fi
+  if is_full; then set -- --jobs 10000 --calls 1000000 --long-job 60 --examples python js go rust java "$@"; fi
   ALTAIR_BIN=$bin python cluster-test/workers/run.py "$@"
 }
 

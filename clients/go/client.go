@@ -1,7 +1,7 @@
 // Package altair is the Go client for the Altair message broker. It uses the broker's REST API and WebSocket.
 //
 // Any broker can serve any request. A [Client] sends requests to one broker until that broker fails, and then
-// retries on the next one. Retried writes carry an idempotency key, so they create no duplicates.
+// retries on the next one. Retried writes create no duplicates.
 package altair
 
 import (
@@ -26,7 +26,8 @@ type Config struct {
 	// Token is an API token, or another bearer token that the brokers accept.
 	Token string
 	// TokenSource returns the bearer token for each request and connection. Use it for tokens that expire. It
-	// must be safe for concurrent use.
+	// must be safe for concurrent use. It is also called for each [Client.Produce], because only calls with the same
+	// token share a request.
 	TokenSource func(context.Context) (string, error)
 	// TLS sets the trusted certificate authorities and the client certificate for https:// addresses. By
 	// default, the system's authorities are trusted.
@@ -47,6 +48,7 @@ type Client struct {
 	http     *http.Client
 	counters counters
 	warnings warningLog
+	queue    *sendQueue
 	// configErr is returned by every call of a client that New created from invalid addresses.
 	configErr error
 }
@@ -94,7 +96,9 @@ func NewWithConfig(config Config) (*Client, error) {
 	// Brokers never redirect, and following a proxy's redirect would turn a POST into a GET.
 	rejectRedirect := func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
 	httpClient := &http.Client{Transport: transport, CheckRedirect: rejectRedirect}
-	return &Client{config: config, brokers: brokers, http: httpClient}, nil
+	client := &Client{config: config, brokers: brokers, http: httpClient}
+	client.queue = newSendQueue(client)
+	return client, nil
 }
 
 // Close closes the idle connections. To end a subscription or a worker, cancel its context.

@@ -40,6 +40,7 @@ const (
 	ErrNoKeyIndex           Code = "ALT-4004"
 	ErrConnectionFailed     Code = "ALT-7001"
 	ErrConnectionLost       Code = "ALT-7002"
+	ErrBufferFull           Code = "ALT-7004"
 	ErrUnknownGroup         Code = "ALT-8002"
 	ErrGroupModeDiffers     Code = "ALT-8101"
 	ErrLeaseLost            Code = "ALT-8102"

@@ -123,6 +123,7 @@ func (c *Client) put(ctx context.Context, m Message, ttl time.Duration, conditio
 	request := &call{
 		method: http.MethodPut, path: path, header: header, body: m.Value, result: &written,
 		isComplete: written.isComplete, isIdempotent: true, sendsRetryAge: true,
+		orderingKeys: produceOptions{}.orderingKeys(m.Topic, m),
 	}
 	if m.Value == nil {
 		request.method = http.MethodDelete

@@ -5,8 +5,10 @@ import (
 	"context"
 	"crypto/rand"
 	"encoding/hex"
+	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"net/http"
 	"slices"
 )
@@ -32,27 +34,58 @@ type Result struct {
 	Err error
 }
 
-// Produce writes a message to m.Topic. Transient failures are retried without creating duplicates. The broker
-// batches concurrent calls, but their order is undefined.
+// Produce writes a message to m.Topic. Transient failures are retried without creating duplicates. Concurrent calls
+// share requests, and their order is undefined. If ctx ends after the message was sent, it may still be written.
 func (c *Client) Produce(ctx context.Context, m Message, options ...ProduceOption) (Receipt, error) {
-	settings, header, err := applyProduceOptions(options)
+	settings, err := applyProduceOptions(options)
 	if err != nil {
 		return Receipt{}, err
 	}
-	body, err := settings.encode(0, m)
-	if err != nil {
+	own := settings.forMessage(0)
+	body, err := own.encode(m)
+	if err = cmp.Or(err, c.configErr); err != nil {
 		return Receipt{}, err
 	}
 	body["topic"] = m.Topic
-	var written receiptDocument
-	request := &call{method: http.MethodPost, path: "/messages", header: header, result: &written, isIdempotent: true}
-	request.isComplete = written.isComplete
-	err = c.sendJSON(ctx, request, body)
+	ctx, cancel := context.WithTimeout(ctx, c.config.Timeout)
+	defer cancel()
+	written, err := c.produceShared(ctx, body, settings.idempotencyKey, own.orderingKeys(m.Topic, m))
+	if err == errSendSeparately {
+		written, err = c.produceSeparately(ctx, body, settings.idempotencyHeader())
+	}
 	c.counters.countWrite(err)
 	if err != nil {
 		return Receipt{}, err
 	}
 	return written.toReceipt(m.Topic), nil
+}
+
+func (c *Client) produceShared(ctx context.Context, body object, idempotencyKey *string, keys []writeOrderKey) (none receiptDocument, err error) {
+	if err = c.queue.awaitAbandoned(ctx, keys); err != nil {
+		return none, err
+	}
+	call := &produceCall{ctx: ctx, orderingKeys: keys, hasIdempotencyKey: idempotencyKey != nil, done: make(chan struct{})}
+	if call.hasIdempotencyKey {
+		body = maps.Clone(body)
+		body["idempotency_key"] = *idempotencyKey
+	}
+	if call.json, err = json.Marshal(body); err != nil {
+		return none, fmt.Errorf("altair: cannot encode the request: %w", err)
+	}
+	if c.config.TokenSource != nil {
+		if call.token, err = c.config.TokenSource(ctx); err != nil {
+			return none, &tokenSourceError{err}
+		}
+	}
+	return c.queue.produce(call)
+}
+
+// produceSeparately writes through the operation that every broker version has.
+func (c *Client) produceSeparately(ctx context.Context, body object, header http.Header) (written receiptDocument, err error) {
+	request := &call{method: http.MethodPost, path: "/messages", header: header, result: &written, isIdempotent: true}
+	request.isComplete = written.isComplete
+	err = c.sendJSON(ctx, request, body)
+	return written, err
 }
 
 // ProduceBatch writes up to 20,000 messages to a topic in one request, and returns a result for each in the same
@@ -87,22 +120,28 @@ func (c *Client) ProduceBatch(ctx context.Context, topic string, messages []Mess
 
 // sendBatch returns the best known outcome of each message, or nil if no attempt wrote anything.
 func (c *Client) sendBatch(ctx context.Context, topic string, messages []Message, options []ProduceOption) ([]receiptDocument, error) {
-	settings, header, err := applyProduceOptions(options)
+	settings, err := applyProduceOptions(options)
 	if err != nil {
 		return nil, err
 	}
 	encoded := make([]object, len(messages))
+	var keys []writeOrderKey
 	for i, message := range messages {
 		if message.Topic != "" && message.Topic != topic {
 			return nil, fmt.Errorf("altair: message %d has the topic %q, but the batch is for %q", i, message.Topic, topic)
 		}
-		if encoded[i], err = settings.encode(i, message); err != nil {
+		own := settings.forMessage(i)
+		keys = append(keys, own.orderingKeys(topic, message)...)
+		if encoded[i], err = own.encode(message); err != nil {
 			return nil, err
 		}
 	}
 	var response struct{ Results []receiptDocument }
 	var outcomes []receiptDocument
-	request := &call{method: http.MethodPost, path: "/messages/batch", header: header, result: &response, isIdempotent: true}
+	request := &call{
+		method: http.MethodPost, path: "/messages/batch", header: settings.idempotencyHeader(), result: &response,
+		isIdempotent: true, orderingKeys: keys,
+	}
 	request.isComplete = func() bool {
 		return len(response.Results) == len(messages) && !slices.ContainsFunc(response.Results, func(d receiptDocument) bool {
 			return !d.isComplete() && (d.Error == nil || !d.Error.hasBrokerCode())
@@ -130,18 +169,22 @@ func (c *Client) sendBatch(ctx context.Context, topic string, messages []Message
 	return outcomes, err
 }
 
-func applyProduceOptions(options []ProduceOption) (produceOptions, http.Header, error) {
-	settings := produceOptions{idempotencyKey: newIdempotencyKey()}
+func applyProduceOptions(options []ProduceOption) (settings produceOptions, err error) {
 	for _, option := range options {
 		option(&settings)
 	}
-	if key := settings.idempotencyKey; key == "" || !isVisibleASCII(key) {
-		return settings, nil, errors.New("altair: an idempotency key must consist of visible ASCII characters")
+	if key := settings.idempotencyKey; key != nil && (*key == "" || !isVisibleASCII(*key)) {
+		err = errors.New("altair: an idempotency key must consist of visible ASCII characters")
 	}
-	return settings, http.Header{"Idempotency-Key": {settings.idempotencyKey}}, nil
+	return settings, err
 }
 
+// newIdempotencyKey returns a key whose prefix tells the broker that it must not evict the keys of applications.
 func newIdempotencyKey() string {
+	return "altair-sdk:" + randomID()
+}
+
+func randomID() string {
 	var key [16]byte
 	if _, err := rand.Read(key[:]); err != nil {
 		panic(err) // A predictable key could make the broker drop a message as a duplicate.

@@ -3,6 +3,7 @@ package altair
 import (
 	"cmp"
 	"fmt"
+	"net/http"
 	"time"
 	"unicode/utf8"
 )
@@ -11,7 +12,7 @@ import (
 type ProduceOption func(*produceOptions)
 
 type produceOptions struct {
-	idempotencyKey string
+	idempotencyKey *string
 	partition      *int32
 	delay, ttl     time.Duration
 	deliverAt      time.Time
@@ -22,10 +23,10 @@ type produceOptions struct {
 	keySchema, keySchemaMessage string
 }
 
-// WithIdempotencyKey replaces the random idempotency key of a call. Calls with the same key and messages write
+// WithIdempotencyKey sets the idempotency key of a call. Calls with the same key and messages write
 // only once, even from different processes. The key has 1 to 255 visible ASCII characters.
 func WithIdempotencyKey(key string) ProduceOption {
-	return func(o *produceOptions) { o.idempotencyKey = key }
+	return func(o *produceOptions) { o.idempotencyKey = &key }
 }
 
 // WithPartition writes to this partition, instead of the one that the key selects.
@@ -80,13 +81,42 @@ func PerMessage(options func(index int) []ProduceOption) ProduceOption {
 	return func(o *produceOptions) { o.perMessage = options }
 }
 
-// encode returns a message in the broker's JSON format, without its topic.
-func (o produceOptions) encode(index int, m Message) (object, error) {
-	if o.perMessage != nil {
-		for _, option := range o.perMessage(index) {
-			option(&o)
-		}
+// forMessage returns the options of the message with this index.
+func (o produceOptions) forMessage(index int) produceOptions {
+	if o.perMessage == nil {
+		return o
 	}
+	own := o
+	for _, option := range o.perMessage(index) {
+		option(&own)
+	}
+	return own
+}
+
+// orderingKeys returns the key and the explicit partition of a message, if it has them and is not delayed.
+func (o produceOptions) orderingKeys(topic string, m Message) (keys []writeOrderKey) {
+	if o.delay > 0 || !o.deliverAt.IsZero() {
+		return nil
+	}
+	if m.Key != nil {
+		keys = append(keys, writeOrderKey{topic: topic, key: string(m.Key)})
+	}
+	if o.partition != nil {
+		keys = append(keys, writeOrderKey{topic: topic, key: fmt.Sprint(*o.partition), isPartition: true})
+	}
+	return keys
+}
+
+// idempotencyHeader returns the header of a request that no other call shares.
+func (o produceOptions) idempotencyHeader() http.Header {
+	if o.idempotencyKey != nil {
+		return http.Header{"Idempotency-Key": {*o.idempotencyKey}}
+	}
+	return http.Header{"Idempotency-Key": {newIdempotencyKey()}}
+}
+
+// encode returns a message in the broker's JSON format, without its topic.
+func (o produceOptions) encode(m Message) (object, error) {
 	body := o.messageFields()
 	err := cmp.Or(body.setData("key", m.Key, o.keySchema != ""), body.setData("value", m.Value, o.schema != ""))
 	if err != nil {

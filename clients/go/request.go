@@ -41,6 +41,10 @@ type call struct {
 	sendsRetryAge bool
 	// checkResult can fail an attempt that had a successful status, so that it is retried.
 	checkResult func() *Error
+	// orderingKeys are those of the messages that the request writes.
+	orderingKeys []writeOrderKey
+	// shared supplies the body of each attempt and reads its response, unless it is nil.
+	shared *sharedRequest
 	// hadUnknownOutcome is set once an attempt has failed that may have taken effect.
 	hadUnknownOutcome bool
 	unusable          unusableAddresses
@@ -85,10 +89,25 @@ func (c *Client) send(ctx context.Context, request *call) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, c.config.Timeout+request.wait)
 	defer cancel()
+	if len(request.orderingKeys) > 0 {
+		if err := c.queue.awaitAbandoned(ctx, request.orderingKeys); err != nil {
+			return err
+		}
+	}
+	return c.sendUntilDone(ctx, request)
+}
+
+// sendUntilDone is like send, but only the context limits its time.
+func (c *Client) sendUntilDone(ctx context.Context, request *call) (err error) {
 	started := time.Now()
 	for attempt := 1; ; attempt++ {
 		if request.sendsRetryAge && attempt > 1 {
 			request.header.Set("Altair-Retry-Age-Ms", strconv.FormatInt(max(time.Since(started).Milliseconds(), 1), 10))
+		}
+		if request.shared != nil {
+			if request.body, err = request.shared.nextBody(); err != nil {
+				return err
+			}
 		}
 		broker := c.brokers.current()
 		err := c.sendOnce(ctx, broker, request)
@@ -101,6 +120,9 @@ func (c *Client) send(ctx context.Context, request *call) error {
 			return err
 		}
 		request.unusable.record(c.brokers, broker, failure)
+		if request.shared != nil {
+			request.shared.onFailedAttempt(*failure)
+		}
 		canRetry := failure.Retriable && !request.isSingleAttempt && (request.isIdempotent || failure.Definite)
 		request.hadUnknownOutcome = request.hadUnknownOutcome || !failure.Definite
 		failure.Definite = !request.hadUnknownOutcome || request.method == http.MethodGet
@@ -142,6 +164,10 @@ func (c *Client) sendOnce(ctx context.Context, broker string, request *call) err
 	defer response.Body.Close()
 	if isImpaired(response) {
 		c.brokers.leaveImpaired(broker, c.isHealthy)
+	}
+	if request.shared != nil && response.StatusCode < 300 {
+		c.warnings.log(ctx, request.method, response.Header, nil)
+		return request.shared.readResults(broker, response)
 	}
 	body, err := io.ReadAll(response.Body)
 	if err != nil {

@@ -32,6 +32,8 @@ class Language:
 
     def runs(self, load: Load) -> bool:
         """Return whether the driver has a load. A webhook needs no SDK, so only one driver receives it."""
+        if self.name == "asyncio":
+            return load.operation.startswith("add")
         return load.operation != "webhook" or self.name == "go"
 
 
@@ -48,5 +50,6 @@ LOADS = [
 LANGUAGES = [
     Language("javascript", "bullmq", ("node", str(HERE / "javascript/driver.js"))),
     Language("python", "celery", (sys.executable, "-u", str(HERE / "python_driver.py"))),
+    Language("asyncio", "celery", (sys.executable, "-u", str(HERE / "asyncio_driver.py"))),
     Language("go", "asynq", (os.environ["GO_DRIVER"],)),
 ]

@@ -82,6 +82,7 @@ class ScenarioFixture:
     directory: Path
     job_count: int
     long_job_secs: int
+    call_count: int
     processes: ExitStack
     workers: list[Worker] = field(default_factory=list)
     keys: list[str | None] = field(default_factory=list)

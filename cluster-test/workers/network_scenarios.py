@@ -3,8 +3,9 @@
 import threading
 from pathlib import Path
 
-from fixture import HTTP_WORKERS, ScenarioFixture, Worker
+from fixture import HTTP_WORKERS, ScenarioFixture
 from harness.wait import TIMEOUT_SECS
+from producer import Producer
 from proxy import LOGIN_PATH, Proxy, Response, create_certificate, running_proxy
 
 EMPTY_OBJECT = Response(200, b"{}")
@@ -31,46 +32,20 @@ def start_proxies(fixture: ScenarioFixture, certificate: Path | None = None) -> 
     }
 
 
-def start_producer(fixture: ScenarioFixture, language: str, *proxies: Proxy, **environment: str) -> Worker:
-    """Start a driver that produces to a new topic."""
-    topic, urls = f"{fixture.topic}-{language}", [proxy.url for proxy in proxies]
-    fixture.api.create_topic(topic)
-    return fixture.start_worker(language, urls=urls, environment={"DRIVER_MODE": "produce", **environment})
-
-
-def produce(count: int, *producers: Worker) -> list[str]:
-    """Let each producer make concurrent calls, and return the lines with their results."""
-    pattern = "^(produced|error) "
-    known = {producer.queue: len(producer.lines(pattern)) for producer in producers}
-    for producer in producers:
-        assert producer.process.stdin
-        producer.process.stdin.write(b"%d\n" % count)
-        producer.process.stdin.flush()
-    for producer in producers:
-        producer.wait_until("reports a result", lambda each: len(each.lines(pattern)) > known[each.queue])
-    return [producer.lines(pattern)[-1] for producer in producers]
-
-
-def expect_produced(count: int, *producers: Worker) -> None:
-    """Let each producer make concurrent calls, which must succeed."""
-    for producer, result in zip(producers, produce(count, *producers), strict=True):
-        producer.expect("result", result, f"produced {count}")
-
-
 def false_success(fixture: ScenarioFixture) -> None:
     """Check that no call succeeds on a response that no broker sent, and that no redirect is followed."""
     api, proxies = fixture.api, start_proxies(fixture)
-    producers = {language: start_producer(fixture, language, proxy) for language, proxy in proxies.items()}
+    producers = {language: Producer(fixture, language, proxy) for language, proxy in proxies.items()}
     for language, proxy in proxies.items():
         producer, receipts = producers[language], 0
         for response in (EMPTY_OBJECT, Response(200), Response(200, b"[]"), HTML_PAGE, LOGIN_REDIRECT):
             # The call may fail, or be retried and reach the broker.
-            proxy.next_responses["messages"] = response
-            receipts += produce(1, producer) == ["produced 1"]
+            proxy.next_responses["independent"] = response
+            receipts += "error" not in producer.results(producer.start({}))[0]
             producer.expect("unsent responses", proxy.next_responses, {})
-            producer.expect(f"records after {response}", len(api.read(producer.queue)), receipts)
-        proxy.next_responses["messages"] = UNAVAILABLE
-        expect_produced(1, producer)
+            producer.expect(f"records after {response}", len(producer.stored_ids()), receipts)
+        proxy.next_responses["independent"] = UNAVAILABLE
+        producer.produce({})
         assert LOGIN_PATH not in proxy.paths, f"{language} followed a redirect"
 
     to_broker = Response(301, location=f"http://{api.address()}/api/v1/topics")
@@ -138,22 +113,27 @@ def untrusted_address(fixture: ScenarioFixture) -> None:
     fixture.produce([{}])
     fixture.finish()
     writes = fixture.with_topic("writes")
-    expect_produced(
-        1, *[start_producer(writes, name, untrusted[name], trusted[name], **trust) for name in trusted]
-    )
+    for producer in [
+        Producer(writes, name, untrusted[name], trusted[name], topic_settings=None, **trust)
+        for name in trusted
+    ]:
+        producer.produce({})
     assert not any(proxy.paths for proxy in untrusted.values()), "an untrusted address got a request"
 
 
 def dropped_connections(fixture: ScenarioFixture) -> None:
     """Check that after a timeout on a silently dropped connection, a write is retried on a new one."""
     proxies, pool_size = start_proxies(fixture), 8
-    producers = [start_producer(fixture, language, proxy) for language, proxy in proxies.items()]
+    producers = [Producer(fixture, language, proxy) for language, proxy in proxies.items()]
     for proxy in proxies.values():
         proxy.barrier = threading.Barrier(pool_size, timeout=5)
-    expect_produced(pool_size, *producers)
+    for producer in producers:
+        # The records are too large to share a request.
+        producer.produce(*[{"size": 200_000}] * pool_size)
     for proxy in proxies.values():
         proxy.barrier, proxy.dropped_connections = None, proxy.connections.copy()
-    expect_produced(1, *producers)
-    for producer, proxy in zip(producers, proxies.values(), strict=True):
-        assert len(proxy.dropped_requests) <= 1, f"{producer.queue} retried on a dropped connection"
-        producer.expect("records", len(fixture.api.read(producer.queue)), pool_size + 1)
+    calls = [producer.start({}) for producer in producers]
+    for producer, proxy, ids in zip(producers, proxies.values(), calls, strict=True):
+        producer.receipts(ids)
+        assert len(proxy.dropped_requests) <= 1, f"{producer.topic} retried on a dropped connection"
+        producer.expect("records", len(producer.stored_ids()), pool_size + 1)

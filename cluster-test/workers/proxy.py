@@ -5,7 +5,7 @@ import socket
 import ssl
 import subprocess
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager, suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
@@ -48,6 +48,9 @@ class Proxy(ThreadingHTTPServer):
         self.dropped_connections: list[socket.socket] = []
         self.dropped_requests: list[str] = []
         self.paths: list[str] = []
+        # Gets the body of each forwarded POST request, and can block. If it returns True, the client gets no
+        # response, or only the first of several lines.
+        self.loses_response: Callable[[bytes], bool] = lambda _: False
 
     def get_request(self) -> tuple[socket.socket, object]:
         """Accept and record a connection. Its own thread performs the TLS handshake."""
@@ -67,7 +70,7 @@ class ProxyConnection(BaseHTTPRequestHandler):
 
     def handle(self) -> None:
         """Serve requests until either side closes the connection, or the client rejects the certificate."""
-        with suppress(OSError):
+        with suppress(OSError, http.client.HTTPException):
             super().handle()
 
     def log_message(self, *_: object) -> None:
@@ -89,14 +92,21 @@ class ProxyConnection(BaseHTTPRequestHandler):
             response = proxy.next_responses.pop(self.path.partition("?")[0].rpartition("/")[2], None)
         if self.path == LOGIN_PATH:
             response = Response(200, b'{"login": "required"}')
-        response = response or self.forward(body)
+        is_lost = False
+        if not response:
+            response = self.forward(body)
+            is_lost = is_post and proxy.loses_response(body)
+        self.close_connection |= is_lost
+        first_line, newline, rest = response.body.partition(b"\n")
+        if is_lost and not rest:
+            return
         self.send_response(response.status)
         self.send_header("content-type", response.content_type)
         self.send_header("content-length", str(len(response.body)))
         if response.location:
             self.send_header("location", response.location)
         self.end_headers()
-        self.wfile.write(response.body)
+        self.wfile.write(first_line + newline if is_lost else response.body)
 
     def do_GET(self) -> None:
         """Apply a fault, or forward the request."""

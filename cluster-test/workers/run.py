@@ -1,4 +1,4 @@
-"""Runs the conformance suite for queue workers. See README.md."""
+"""Runs the conformance suite for queue workers and producers. See README.md."""
 
 import argparse
 import signal
@@ -15,6 +15,8 @@ import isolation_scenarios
 import job_scenarios
 import network_scenarios
 import prefetch_scenarios
+import producer_load_scenarios
+import producer_scenarios
 import scenarios
 from fixture import ScenarioFixture
 from harness.cluster import BIN_DIR, Broker, Cluster
@@ -62,14 +64,28 @@ SCENARIOS = [
     network_scenarios.false_success,
     network_scenarios.proxy_errors,
     network_scenarios.untrusted_address,
+    producer_scenarios.shared_requests,
+    producer_scenarios.gateway_without_shared_requests,
+    producer_scenarios.invalid_records,
+    producer_scenarios.cancelled_calls,
+    producer_scenarios.bounded_memory,
+    producer_load_scenarios.sequential_calls,
 ]
 RESTART_SCENARIOS = [isolation_scenarios.restarted_single_broker, isolation_scenarios.redelivered_keyed_job]
 # Each runs with its binary, on a cluster that the old broker has created.
 UPGRADE_SCENARIOS = {
     isolation_scenarios.old_broker: OLD_BROKER,
     isolation_scenarios.unfinalized_upgrade: BIN_DIR / "altair",
+    producer_scenarios.separate_requests: OLD_BROKER,
+    producer_scenarios.unfinalized_separate_requests: BIN_DIR / "altair",
 }
-FAILOVER_SCENARIOS = [scenarios.rolling_restart, scenarios.killed_leader, scenarios.keyed_load]
+FAILOVER_SCENARIOS = [
+    scenarios.rolling_restart,
+    scenarios.killed_leader,
+    scenarios.keyed_load,
+    producer_scenarios.unavailable_partition,
+    producer_load_scenarios.concurrent_calls,
+]
 
 
 def parse_arguments() -> argparse.Namespace:
@@ -93,6 +109,7 @@ def parse_arguments() -> argparse.Namespace:
         "--jobs", type=int, default=MIN_JOBS, help="the number of jobs under load and crashes"
     )
     parser.add_argument("--long-job", type=int, default=15, help="the job's least seconds in rolling_restart")
+    parser.add_argument("--calls", type=int, default=5000, help="the produce calls per SDK under faults")
     arguments = parser.parse_args()
     if arguments.jobs < MIN_JOBS:
         parser.error(f"--jobs must be at least {MIN_JOBS}")
@@ -126,7 +143,7 @@ def run_suite(arguments: argparse.Namespace, installation: Installation) -> None
         restart_killed_brokers(cluster)
         name, api, start = scenario.__name__, RestApi(cluster), time.monotonic()
         with tempfile.TemporaryDirectory() as directory, ExitStack() as processes:
-            sizes = arguments.jobs, arguments.long_job
+            sizes = arguments.jobs, arguments.long_job, arguments.calls
             fixture = ScenarioFixture(name, api, drivers, Path(directory), *sizes, processes)
             with reporting_failure(name):
                 scenario(fixture)

@@ -1,23 +1,17 @@
-import { Brokers, watchTimeout } from "./broker-pool.js";
+import { Brokers } from "./broker-pool.js";
 import { AltairError } from "./error.js";
-import {
-  errorAfterUnknownAttempt,
-  keyListPath,
-  keyPath,
-  keyToBase64,
-  keyWriteHeaders,
-  valueToBody,
-} from "./key-requests.js";
+import { keyListPath, keyPath, keyToBase64, keyWriteHeaders, valueToBody } from "./key-requests.js";
 import { Message } from "./message.js";
-import { OrderedWriter } from "./ordered-writer.js";
+import { OrderedWriter } from "./producer/ordered-writer.js";
 import { isBrokerList, isKeyPage, isMessage, isReceipt, isTopic } from "./response-shapes.js";
+import { newIdempotencyKey, sendWithRetries } from "./retries.js";
 import { pathSegment, rejectUnknownFields, toJsonStrict, toRestMessage } from "./serialize.js";
 import { Subscription } from "./subscription.js";
 import { QueueWorker } from "./worker/queue-worker.js";
 
 /** @typedef {import("./serialize.js").MessageInput} NewMessage */
 /**
- * Has no effect: every write has an idempotency key, so the broker acknowledges it only once it is on disk on a
+ * Has no effect: every write is idempotent, so the broker acknowledges it only once it is on disk on a
  * majority of replicas (`all`).
  *
  * @typedef {"all" | "leader" | "none"} Acks
@@ -52,40 +46,11 @@ import { QueueWorker } from "./worker/queue-worker.js";
 /** @import { ResponseShape } from "./response-shapes.js" */
 /** @import { QueueMessage } from "./worker/queue-message.js" */
 /** @import { PriorityWorkOptions, WorkOptions } from "./worker/work-options.js" */
-/**
- * @typedef {object} RestRequest
- * @property {string} method
- * @property {string} path
- * @property {string | Uint8Array<ArrayBuffer> | undefined} [body]
- * @property {Record<string, string>} headers
- * @property {ResponseShape} [shape]
- * @property {boolean} isIdempotent
- * @property {boolean} [isKeyWrite]
- */
-
-/** Timeout for one attempt of an idempotent request. It is needed because a connection can fail silently. */
-const ATTEMPT_TIMEOUT_MS = 10_000;
-/** The longest that a broker holds a long-poll request. Added to the attempt timeout of such requests. */
-const MAX_LONG_POLL_MS = 20_000;
-const INITIAL_BACKOFF_MS = 100;
-const MAX_BACKOFF_MS = 2000;
-/** A retry starts only if at least this much of the timeout remains. */
-const MIN_RETRY_ATTEMPT_MS = 25;
-
 /** A client for an Altair cluster. Any broker can serve any request. Pass several addresses to enable failover. */
 export class Altair {
   #brokers;
   #timeout;
-  /** Each write gets an idempotency key, so that retries do not create duplicates. */
-  #writer = new OrderedWriter((path, text, shape, startTime, idempotencyKey = newIdempotencyKey()) => {
-    if (typeof idempotencyKey !== "string" || !/^[\x21-\x7e]{1,255}$/.test(idempotencyKey))
-      throw new TypeError("idempotencyKey must be a string of 1 to 255 visible ASCII characters");
-    const headers = { "idempotency-key": idempotencyKey };
-    return this.#requestWithRetries(
-      { method: "POST", path, body: text, headers, shape, isIdempotent: true },
-      startTime,
-    );
-  });
+  #writer;
 
   /**
    * @param {string | string[]} addresses Broker URLs, such as http://localhost:8080.
@@ -95,21 +60,24 @@ export class Altair {
     rejectUnknownFields(settings, ["timeout", "token", "tokenSource", "user", "password"], "the client settings");
     this.#brokers = new Brokers(addresses, settings);
     this.#timeout = settings.timeout ?? 30_000;
+    this.#writer = new OrderedWriter(this.#brokers, this.#timeout);
   }
 
   /**
    * Produces a message. Transient failures are retried without creating duplicates. Messages with the same key are
    * written in call order, even if the caller does not await each call. Calls with the same `idempotencyKey` and
-   * message write only once, even from different processes.
-   * @param {NewMessage & { topic: string, acks?: Acks, idempotencyKey?: string }} message
+   * message write only once, even from different processes. Concurrent calls share requests.
+   *
+   * Aborting `signal` rejects the call with the signal's reason. If the message was already sent, it may be written.
+   * @param {NewMessage & { topic: string, acks?: Acks, idempotencyKey?: string, signal?: AbortSignal }} message
    * @returns {Promise<Receipt>}
    */
-  async produce({ topic, acks, idempotencyKey, ...message }) {
-    return this.#countMessages(1, this.#writer.write(topic, acks, toRestMessage(message), idempotencyKey));
+  async produce({ topic, acks, idempotencyKey, signal, ...message }) {
+    return this.#countMessages(1, this.#writer.write(toRestMessage(message), { topic, acks, idempotencyKey, signal }));
   }
 
   /**
-   * Produces several messages in one request, which is much faster than one request per message. Transient failures
+   * Produces several messages in one request. Transient failures
    * are retried until the timeout. Some messages can fail while others are written, so check `results`, which has the
    * same order as `messages`. With `atomic`, either all messages are written or none.
    * @param {{ topic: string, messages: NewMessage[], acks?: Acks, atomic?: boolean, idempotencyKey?: string }} batch
@@ -291,6 +259,14 @@ export class Altair {
   }
 
   /**
+   * @param {import("./retries.js").RestRequest} request
+   * @param {number} startTime The time from which the timeout is measured.
+   */
+  #requestWithRetries(request, startTime) {
+    return sendWithRetries(this.#brokers, request, startTime + this.#timeout);
+  }
+
+  /**
    * Waits for a write of `count` messages, and adds their outcomes to the metrics.
    * @param {number} count
    * @param {Promise<any>} write
@@ -306,68 +282,6 @@ export class Altair {
       this.#brokers.metrics.messagesFailed += count - written;
     }
   }
-
-  /**
-   * @param {RestRequest} request
-   * @param {number} startTime The time from which the timeout is measured.
-   */
-  async #requestWithRetries({ method, path, body: requestBody, headers, shape, isIdempotent, isKeyWrite }, startTime) {
-    const deadline = startTime + this.#timeout;
-    const content = { headers: { "content-type": "application/json", ...headers }, body: requestBody };
-    /** @type {import("./broker-pool.js").BrokerRequest} */
-    const init = { method, shape, ...(requestBody === undefined ? { headers } : content) };
-    const { metrics } = this.#brokers;
-    const firstAttemptTime = Date.now();
-    let hasUnknownAttempt = false;
-    const maxAttemptMs = ATTEMPT_TIMEOUT_MS + (/[?&]wait=/.test(path) ? MAX_LONG_POLL_MS : 0);
-    if (!isIdempotent) await this.#brokers.selectLiveBroker();
-    // Without a retry or another broker, aborting early would only turn a slow response into an unknown outcome.
-    const watch = !isIdempotent && this.#brokers.count === 1 ? watchTimeout : undefined;
-    for (let attempt = 1; ; attempt += 1) {
-      const remainingMs = deadline - Date.now();
-      if (remainingMs <= 0 && attempt === 1 && this.#timeout > 0) throw timedOutBeforeSendError();
-      // A non-idempotent request cannot be retried after a timeout, so its attempt gets all the remaining time.
-      const timeoutMs = isIdempotent ? Math.min(remainingMs, maxAttemptMs) : remainingMs;
-      // The broker uses the age to tell whether it may have forgotten the idempotency key.
-      if (hasUnknownAttempt) init.headers["altair-retry-age-ms"] = String(Math.max(1, Date.now() - firstAttemptTime));
-      metrics.requests += 1;
-      if (attempt > 1) metrics.retries += 1;
-      const response = await this.#brokers.send(`/api/v1${path}`, init, timeoutMs, watch);
-      const { body, error, retryAfterMs, failedOver } = response;
-      if (error) metrics.requestErrors += 1;
-      // Try every broker once before backing off.
-      const retryImmediately = failedOver && attempt % this.#brokers.count !== 0;
-      const backoffMs = retryImmediately
-        ? 0
-        : (retryAfterMs ??
-          Math.min(INITIAL_BACKOFF_MS * 2 ** (attempt - 1), MAX_BACKOFF_MS) * (0.5 + Math.random() / 2));
-      // A response that no broker sent says nothing about the other addresses.
-      const hasUntriedAddress = !error?.code && attempt < this.#brokers.count;
-      // When a partially written batch is retried, the broker writes only the messages that are still missing.
-      const canRetry = error
-        ? (error.retriable || hasUntriedAddress) && (isIdempotent || error.definite)
-        : isIdempotent && body?.results?.some((/** @type {any} */ result) => result.error?.retriable);
-      if (!canRetry || !(await backOff(backoffMs, deadline))) {
-        if (error === undefined) return body;
-        throw hasUnknownAttempt ? errorAfterUnknownAttempt(error, headers) : error;
-      }
-      if (error && isKeyWrite && !error.definite && !isConnectionRefused(error)) hasUnknownAttempt = true;
-    }
-  }
-}
-
-/**
- * Waits before a retry. Returns false if too little time remains for another attempt, whose timeout would then
- * hide the error of the previous one.
- * @param {number} backoffMs
- * @param {number} deadline
- */
-async function backOff(backoffMs, deadline) {
-  const latestStart = deadline - MIN_RETRY_ATTEMPT_MS;
-  if (Date.now() + backoffMs >= latestStart) return false;
-  await new Promise((resolve) => setTimeout(resolve, backoffMs));
-  // The timer fires late if the event loop is busy.
-  return Date.now() < latestStart;
 }
 
 /** Returns a rejection handler that rethrows all errors except those with this code. @param {string} code */
@@ -375,25 +289,4 @@ function ignore(code) {
   return (/** @type {unknown} */ error) => {
     if (!(error instanceof AltairError && error.code === code)) throw error;
   };
-}
-
-/** True if the request was never sent. Only Node reports this cause. */
-function isConnectionRefused(/** @type {any} */ error) {
-  return error.cause?.cause?.code === "ECONNREFUSED";
-}
-
-function timedOutBeforeSendError() {
-  const reason = "the timeout expired while waiting for earlier requests, such as messages with the same key";
-  return new AltairError({
-    detail: "the request timed out before it was sent",
-    reason,
-    retriable: true,
-    definite: true,
-    hint: "check why the earlier requests failed",
-  });
-}
-
-/** Returns a random hex string. `crypto.randomUUID` is not available on pages that are served without HTTPS. */
-function newIdempotencyKey() {
-  return [...crypto.getRandomValues(new Uint8Array(16))].map((byte) => byte.toString(16).padStart(2, "0")).join("");
 }

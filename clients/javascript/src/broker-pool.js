@@ -1,6 +1,7 @@
 import { AltairError, errorFromResponse, parseJson } from "./error.js";
 import { toBase64 } from "./message.js";
 import { Metrics } from "./metrics.js";
+import { startExchange } from "./transport.js";
 
 /** While a request is pending, its broker's liveness is checked at this interval. Also the timeout of each check. */
 const LIVENESS_CHECK_MS = 1000;
@@ -24,6 +25,7 @@ const MAX_REMEMBERED_WARNINGS = 100;
  * @property {Record<string, string>} headers
  * @property {string | Uint8Array<ArrayBuffer> | undefined} [body]
  * @property {import("./response-shapes.js").ResponseShape | undefined} [shape] Default: any JSON, or an empty body.
+ * @property {((document: any) => void) | undefined} [onLine] Receives each line of a successful NDJSON response.
  */
 /** @typedef {{ url: string, authorization: string | undefined }} BrokerAddress */
 /**
@@ -119,6 +121,11 @@ export class Brokers {
     if (this.count > 1) this.metrics.failovers += 1;
   }
 
+  /** Switches to another broker in the background, if one is healthy. */
+  tryAnotherBroker() {
+    void this.#leaveImpaired(this.#addresses[this.#cursor % this.count]?.url ?? "");
+  }
+
   /** Fails over until a broker responds. A request that cannot be retried must not be sent to a hung broker. */
   async selectLiveBroker() {
     for (let candidates = this.count; candidates > 1; candidates -= 1) {
@@ -136,27 +143,29 @@ export class Brokers {
    * @param {RequestWatchdog} [watch]
    * @returns {Promise<{ body?: any, error?: AltairError, retryAfterMs?: number, failedOver?: boolean }>}
    */
-  async send(path, { headers, shape, ...init }, timeoutMs, watch = watchLiveness) {
+  async send(path, { method, headers, body: requestBody, shape, onLine }, timeoutMs, watch = watchLiveness) {
     const cursor = this.#cursor;
     const { url, authorization } = this.addressAt(cursor);
-    const controller = new AbortController();
-    const authHeaders = authorization === undefined ? undefined : { authorization };
-    // Built outside the `try` block: an invalid request must throw, and must not count as a broker failure.
-    const request = new Request(`${url}${path}`, {
-      ...init,
-      headers: { ...headers, ...authHeaders },
-      // A redirect can turn a POST into a GET, whose success says nothing about the write.
-      redirect: "manual",
-      signal: controller.signal,
+    const request = { method, headers: authorization ? { ...headers, authorization } : headers, body: requestBody };
+    let [text, lineStart] = ["", 0];
+    // Started outside the `try` block: an invalid request must throw, and must not count as a broker failure.
+    const exchange = startExchange(`${url}${path}`, request, (head, part) => {
+      text += part;
+      if (!onLine || !head.ok) return;
+      for (let end = text.indexOf("\n", lineStart); end >= 0; end = text.indexOf("\n", lineStart)) {
+        onLine(parseJson(text.slice(lineStart, end)));
+        lineStart = end + 1;
+      }
     });
-    const abort = (/** @type {number} */ ms) => controller.abort(new Error(`timed out after ${Math.ceil(ms)} ms`));
+    const abort = (/** @type {number} */ ms) => exchange.abort(new Error(`timed out after ${Math.ceil(ms)} ms`));
     const stopWatching = watch(timeoutMs, abort, url);
     try {
-      const response = await fetch(request);
+      const response = await exchange.finished;
       if (isImpaired(response)) void this.#leaveImpaired(url);
-      const text = await response.text();
-      const body = response.ok ? parseJson(text) : undefined;
-      this.#logWarnings([response.headers.get("altair-warning"), request.method !== "GET" && body?.warnings].flat());
+      const body = response.ok && !onLine ? parseJson(text) : undefined;
+      this.#logWarnings(
+        [response.headers.get("altair-warning"), method.toUpperCase() !== "GET" && body?.warnings].flat(),
+      );
       if (response.ok && (shape ? shape(body) : body !== undefined || text === "")) return { body };
       const error = errorFromResponse(response, text);
       const retryAfterMs = Number(response.headers.get("retry-after") || Number.NaN) * 1000;
@@ -226,7 +235,7 @@ function watchLiveness(timeoutMs, abort, url) {
   };
 }
 
-/** @param {Response} response */
+/** @param {import("./transport.js").ResponseHead} response */
 function isImpaired(response) {
   return response.headers.get("altair-impaired") === "true";
 }

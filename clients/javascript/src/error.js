@@ -43,7 +43,7 @@ export class AltairError extends Error {
 /**
  * Converts a failed or unexpected HTTP response and its body to an `AltairError`. If the response is not a broker's own
  * error, the result has no code and the outcome of the request is unknown.
- * @param {Response} response
+ * @param {import("./transport.js").ResponseHead} response
  * @param {string} body
  */
 export function errorFromResponse(response, body) {

@@ -123,7 +123,7 @@ export function errorAfterUnknownAttempt(error, headers) {
     code: "ALT-3006",
     detail: "the write may or may not have been applied",
     reason: `an earlier attempt got no definite response, and the last one failed: ${error.message}`,
-    hint: "read the key to find out",
+    hint: "read the key or the topic to find out",
     status: error.status,
   };
   return new AltairError(problem, { cause: error });

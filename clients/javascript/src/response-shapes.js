@@ -21,6 +21,12 @@ export const isReceipt = (body) => isWritten(body) && typeof body.topic === "str
 export const isBatchReceipt = (count) => (body) =>
   isListOf(body?.results, (result) => isWritten(result) || isProblem(result?.error)) && body.results.length === count;
 
+/** One line of the response to a shared request. @type {ResponseShape} */
+export const isResultLine = (body) =>
+  isListOf(body?.written, (written) => isReceipt(written?.receipt)) &&
+  isListOf(body.failed, (failed) => isProblem(failed?.error) && Array.isArray(failed.indexes)) &&
+  Array.isArray(body.deferred);
+
 /** @type {ResponseShape} */
 export const isMessage = (body) =>
   typeof body?.topic === "string" && Number.isInteger(body.offset) && Array.isArray(body.headers);

@@ -67,20 +67,24 @@ export function toRestMessage(message) {
   const bytes = asBytes(value);
   if ((bytes && schema !== undefined) || (asBytes(key) && keySchema !== undefined))
     throw new TypeError("a schema encodes JSON, not bytes; omit the schema for data that is already encoded");
-  return {
-    ...Object.fromEntries(PASS_THROUGH_FIELDS.map((name) => [name, message[name]])),
-    ...(bytes ? { value_base64: toBase64(bytes) } : { value }),
-    ...(key == null ? {} : keySchema === undefined ? encodeField("key", key, "the key") : { key }),
-    schema,
-    key_schema: keySchema,
-    schema_message: message.schemaMessage,
-    key_schema_message: message.keySchemaMessage,
-    headers: headers && encodeHeaders(headers),
-    ...(timestamp && { timestamp_ms: toEpochMs(timestamp) }),
-    delay: formatDuration(delay),
-    deliver_at: deliverAt instanceof Date ? new Date(toEpochMs(deliverAt)).toISOString() : deliverAt,
-    ttl: formatDuration(ttl),
-  };
+  // Absent fields are left out, because `toJsonStrict` would spend time on each.
+  /** @type {Record<string, any>} */
+  const fields = {};
+  for (const name of PASS_THROUGH_FIELDS) if (message[name] !== undefined) fields[name] = message[name];
+  if (bytes) fields.value_base64 = toBase64(bytes);
+  else fields.value = value;
+  if (key != null) Object.assign(fields, keySchema === undefined ? encodeField("key", key, "the key") : { key });
+  if (schema !== undefined) fields.schema = schema;
+  if (keySchema !== undefined) fields.key_schema = keySchema;
+  if (message.schemaMessage !== undefined) fields.schema_message = message.schemaMessage;
+  if (message.keySchemaMessage !== undefined) fields.key_schema_message = message.keySchemaMessage;
+  if (headers !== undefined) fields.headers = headers && encodeHeaders(headers);
+  if (timestamp) fields.timestamp_ms = toEpochMs(timestamp);
+  if (delay !== undefined) fields.delay = formatDuration(delay);
+  if (deliverAt !== undefined)
+    fields.deliver_at = deliverAt instanceof Date ? new Date(toEpochMs(deliverAt)).toISOString() : deliverAt;
+  if (ttl !== undefined) fields.ttl = formatDuration(ttl);
+  return fields;
 }
 
 /** @param {object} headers */

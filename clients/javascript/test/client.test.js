@@ -68,7 +68,8 @@ test("metrics count requests, retries, failovers and messages", { timeout: 60_00
   const subscription = subscribe({ topics: "orders", from: "earliest" });
   const messages = subscription[Symbol.asyncIterator]();
   await Promise.all([messages.next(), messages.next()]);
-  const requests = { requests: 4, retries: 1, requestErrors: 2, failovers: 1, disconnects: 0 };
+  // The fake broker also refuses the first shared request.
+  const requests = { requests: 5, retries: 1, requestErrors: 3, failovers: 1, disconnects: 0 };
   assert.deepEqual(altair.metrics(), { ...requests, messagesProduced: 2, messagesFailed: 2, messagesConsumed: 2 });
   await new Promise((resolve) => {
     subscription.on("disconnect", () => resolve(undefined));
@@ -79,7 +80,7 @@ test("metrics count requests, retries, failovers and messages", { timeout: 60_00
 });
 
 test("the token source is called for each request, and its errors reach the caller", { timeout: 60_000 }, async () => {
-  const tokens = ["a", "b"];
+  const tokens = ["for-the-refused-shared-request", "a", "b"];
   altair = new Altair(address, { tokenSource: () => tokens.shift() ?? assert.fail("no token") });
   for (const value of [1, 2]) await altair.produce({ topic: "orders", value });
   assert.deepEqual(broker.authorizations.filter(Boolean), ["Bearer a", "Bearer b"]);

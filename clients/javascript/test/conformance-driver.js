@@ -3,10 +3,10 @@
 
 import { once } from "node:events";
 import { existsSync } from "node:fs";
-import { createInterface } from "node:readline";
 import { setTimeout as sleep } from "node:timers/promises";
 
 import { Altair, Reject, Retry } from "../src/index.js";
+import { runCommands } from "./conformance-producer.js";
 
 /** @import { QueueMessage } from "../src/index.js" */
 
@@ -51,19 +51,12 @@ async function work() {
   await print("stopped");
 }
 
-async function produce() {
-  for await (const line of createInterface({ input: process.stdin })) {
-    const calls = Array.from({ length: Number(line) }, () => altair.produce({ topic: name, value: '{"id": 0}' }));
-    const failure = (await Promise.allSettled(calls)).find((result) => result.status === "rejected");
-    await (failure ? printError(failure.reason) : print(`produced ${calls.length}`));
-  }
-}
-
 const [urls = "", name = "", concurrency, prefetch] = process.argv.slice(2);
 const { ALTAIR_USER: user, ALTAIR_PASSWORD: password, DRIVER_MODE: mode, DRIVER_TIME_LIMIT: timeLimit } = process.env;
-const altair = new Altair(urls.split(","), user ? { user, password } : {});
+const timeout = Number(process.env.DRIVER_TIMEOUT_MS) || undefined;
+const altair = new Altair(urls.split(","), { timeout, ...(user ? { user, password } : {}) });
 try {
-  if (mode === "produce") await produce();
+  if (mode === "produce") await runCommands(altair, name);
   else if (mode === "create-topic") await altair.createTopic({ name }).then(() => print("created"), printError);
   else await work();
 } catch (error) {

@@ -1,4 +1,5 @@
-// A minimal fake broker for the SDK's tests, with one topic ("orders") that has one partition.
+// A minimal fake broker for the SDK's tests, with one topic ("orders") that has one partition. Like an older
+// broker, it has no shared requests; the conformance suite tests those on real brokers.
 
 import { createHash } from "node:crypto";
 import http from "node:http";
@@ -100,6 +101,7 @@ export class FakeBroker {
             retriable: false,
           });
     }
+    if (request.url?.endsWith("/independent")) return respond(404, { code: "ALT-1001", definite: true });
     const key = String(request.headers["idempotency-key"] ?? "");
     this.idempotencyKeys.push(key);
     this.authorizations.push(request.headers.authorization);

@@ -48,18 +48,44 @@ export type NewTopic = {
     labels?: Record<string, string>;
 };
 import type { Condition, Key } from "./key-requests.js";
-import type { ResponseShape } from "./response-shapes.js";
 import type { QueueMessage } from "./worker/queue-message.js";
 import type { PriorityWorkOptions, WorkOptions } from "./worker/work-options.js";
-export type RestRequest = {
-    method: string;
-    path: string;
-    body?: string | Uint8Array<ArrayBuffer> | undefined;
-    headers: Record<string, string>;
-    shape?: ResponseShape;
-    isIdempotent: boolean;
-    isKeyWrite?: boolean;
-};
+/** @typedef {import("./serialize.js").MessageInput} NewMessage */
+/**
+ * Has no effect: every write is idempotent, so the broker acknowledges it only once it is on disk on a
+ * majority of replicas (`all`).
+ *
+ * @typedef {"all" | "leader" | "none"} Acks
+ */
+/**
+ * @typedef {object} Receipt
+ * @property {string} topic
+ * @property {number} partition Null for a delayed message.
+ * @property {number | null} offset Null for a delayed message, and for a duplicate of an atomic batch.
+ * @property {boolean} duplicate True if an earlier attempt had already written the message.
+ * @property {string} [schedule_id] The ID of a delayed message, which can be used to cancel it.
+ * @property {true} [in_memory] Set if the broker stores messages in memory, and loses them when it exits.
+ */
+/** @typedef {{ partition: number, offset: number | null, schedule_id?: string, in_memory?: true } | { error: AltairError }} BatchResult */
+/**
+ * Client settings. `timeout` limits the total time of a request, including retries, in milliseconds. Default: 30000.
+ *
+ * @typedef {{ timeout?: number } & import("./broker-pool.js").Credentials} Settings
+ */
+/**
+ * A topic to create. Omitted fields get the broker's defaults.
+ *
+ * @typedef {object} NewTopic
+ * @property {string} name
+ * @property {number} [partitions]
+ * @property {number} [replicationFactor]
+ * @property {Record<string, string>} [config] Topic settings, such as `{ retention: "7d" }`.
+ * @property {Record<string, string>} [labels]
+ */
+/** @import { Condition, Key } from "./key-requests.js" */
+/** @import { ResponseShape } from "./response-shapes.js" */
+/** @import { QueueMessage } from "./worker/queue-message.js" */
+/** @import { PriorityWorkOptions, WorkOptions } from "./worker/work-options.js" */
 /** A client for an Altair cluster. Any broker can serve any request. Pass several addresses to enable failover. */
 export declare class Altair {
     #private;
@@ -71,17 +97,20 @@ export declare class Altair {
     /**
      * Produces a message. Transient failures are retried without creating duplicates. Messages with the same key are
      * written in call order, even if the caller does not await each call. Calls with the same `idempotencyKey` and
-     * message write only once, even from different processes.
-     * @param {NewMessage & { topic: string, acks?: Acks, idempotencyKey?: string }} message
+     * message write only once, even from different processes. Concurrent calls share requests.
+     *
+     * Aborting `signal` rejects the call with the signal's reason. If the message was already sent, it may be written.
+     * @param {NewMessage & { topic: string, acks?: Acks, idempotencyKey?: string, signal?: AbortSignal }} message
      * @returns {Promise<Receipt>}
      */
-    produce({ topic, acks, idempotencyKey, ...message }: NewMessage & {
+    produce({ topic, acks, idempotencyKey, signal, ...message }: NewMessage & {
         topic: string;
         acks?: Acks;
         idempotencyKey?: string;
+        signal?: AbortSignal;
     }): Promise<Receipt>;
     /**
-     * Produces several messages in one request, which is much faster than one request per message. Transient failures
+     * Produces several messages in one request. Transient failures
      * are retried until the timeout. Some messages can fail while others are written, so check `results`, which has the
      * same order as `messages`. With `atomic`, either all messages are written or none.
      * @param {{ topic: string, messages: NewMessage[], acks?: Acks, atomic?: boolean, idempotencyKey?: string }} batch

@@ -21,6 +21,10 @@ export type BrokerRequest = {
      * Default: any JSON, or an empty body.
      */
     shape?: import("./response-shapes.js").ResponseShape | undefined;
+    /**
+     * Receives each line of a successful NDJSON response.
+     */
+    onLine?: ((document: any) => void) | undefined;
 };
 export type BrokerAddress = {
     url: string;
@@ -43,6 +47,7 @@ export type RequestWatchdog = (timeoutMs: number, abort: (elapsedMs: number) => 
  * @property {Record<string, string>} headers
  * @property {string | Uint8Array<ArrayBuffer> | undefined} [body]
  * @property {import("./response-shapes.js").ResponseShape | undefined} [shape] Default: any JSON, or an empty body.
+ * @property {((document: any) => void) | undefined} [onLine] Receives each line of a successful NDJSON response.
  */
 /** @typedef {{ url: string, authorization: string | undefined }} BrokerAddress */
 /**
@@ -76,6 +81,8 @@ export declare class Brokers {
      * @param {number} cursor The cursor that the failed request used.
      */
     failOver(cursor: number): void;
+    /** Switches to another broker in the background, if one is healthy. */
+    tryAnotherBroker(): void;
     /** Fails over until a broker responds. A request that cannot be retried must not be sent to a hung broker. */
     selectLiveBroker(): Promise<void>;
     /**
@@ -86,7 +93,7 @@ export declare class Brokers {
      * @param {RequestWatchdog} [watch]
      * @returns {Promise<{ body?: any, error?: AltairError, retryAfterMs?: number, failedOver?: boolean }>}
      */
-    send(path: string, { headers, shape, ...init }: BrokerRequest, timeoutMs: number, watch?: RequestWatchdog): Promise<{
+    send(path: string, { method, headers, body: requestBody, shape, onLine }: BrokerRequest, timeoutMs: number, watch?: RequestWatchdog): Promise<{
         body?: any;
         error?: AltairError;
         retryAfterMs?: number;

@@ -31,9 +31,9 @@ export declare class AltairError extends Error {
 /**
  * Converts a failed or unexpected HTTP response and its body to an `AltairError`. If the response is not a broker's own
  * error, the result has no code and the outcome of the request is unknown.
- * @param {Response} response
+ * @param {import("./transport.js").ResponseHead} response
  * @param {string} body
  */
-export declare function errorFromResponse(response: Response, body: string): AltairError;
+export declare function errorFromResponse(response: import("./transport.js").ResponseHead, body: string): AltairError;
 /** Returns undefined if the text is not JSON. @param {string} text @returns {any} */
 export declare function parseJson(text: string): any;

@@ -5,6 +5,8 @@ export declare const isProblem: ResponseShape;
 export declare const isReceipt: ResponseShape;
 /** @param {number} count The number of messages in the request. @returns {ResponseShape} */
 export declare const isBatchReceipt: (count: number) => ResponseShape;
+/** One line of the response to a shared request. @type {ResponseShape} */
+export declare const isResultLine: ResponseShape;
 /** @type {ResponseShape} */
 export declare const isMessage: ResponseShape;
 /** @type {ResponseShape} */

@@ -5,10 +5,11 @@ import os
 import signal
 import sys
 import time
-from collections.abc import Generator, Sequence
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Generator
 from contextlib import closing
 from typing import Any
+
+from conformance_producer import run_commands
 
 from altair_client import AltairError, AsyncClient, Client, QueueMessage, Reject, Retry
 
@@ -83,28 +84,6 @@ def work(urls: str, queues: list[str], concurrency: int, prefetch: int) -> None:
         Client(urls, user=USER, password=PASSWORD).work(queues, handle, **options)
 
 
-def report_produced(results: Sequence[object]) -> None:
-    if errors := [result for result in results if isinstance(result, BaseException)]:
-        report_error(errors[0])
-    else:
-        report(f"produced {len(results)}")
-
-
-def produce(urls: str, topic: str) -> None:
-    client = Client(urls, user=USER, password=PASSWORD)
-    for count in map(int, sys.stdin):
-        with ThreadPoolExecutor(count) as executor:
-            calls = [executor.submit(client.produce, topic, {"id": 0}) for _ in range(count)]
-        report_produced([call.exception() for call in calls])
-
-
-async def produce_async(urls: str, topic: str) -> None:
-    client = AsyncClient(urls, user=USER, password=PASSWORD)
-    while line := await asyncio.to_thread(sys.stdin.readline):
-        calls = [client.produce(topic, {"id": 0}) for _ in range(int(line))]
-        report_produced(await asyncio.gather(*calls, return_exceptions=True))
-
-
 def create_topic(urls: str, topic: str) -> None:
     try:
         if IS_ASYNC:
@@ -119,10 +98,8 @@ def create_topic(urls: str, topic: str) -> None:
 
 def main(urls: str, name: str, concurrency: str, prefetch: str) -> None:
     match os.getenv("DRIVER_MODE"):
-        case "produce" if IS_ASYNC:
-            asyncio.run(produce_async(urls, name))
         case "produce":
-            produce(urls, name)
+            asyncio.run(run_commands(urls, name, is_async=IS_ASYNC))
         case "create-topic":
             create_topic(urls, name)
         case _:

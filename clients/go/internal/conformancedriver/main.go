@@ -8,7 +8,6 @@
 package main
 
 import (
-	"bufio"
 	"cmp"
 	"context"
 	"errors"
@@ -48,18 +47,20 @@ func run(arguments []string) error {
 	if len(arguments) != 4 {
 		return errors.New("usage: conformancedriver URL[,URL...] QUEUE CONCURRENCY PREFETCH")
 	}
+	timeout, timeoutErr := time.ParseDuration(cmp.Or(os.Getenv("DRIVER_TIMEOUT_MS"), "0") + "ms")
 	client, clientErr := altair.NewWithConfig(altair.Config{
 		Addresses: strings.Split(arguments[0], ","), User: os.Getenv("ALTAIR_USER"), Password: os.Getenv("ALTAIR_PASSWORD"),
+		Timeout: timeout,
 	})
 	concurrency, concurrencyErr := strconv.Atoi(arguments[2])
 	prefetch, prefetchErr := strconv.Atoi(arguments[3])
 	timeLimit, timeLimitErr := time.ParseDuration(cmp.Or(os.Getenv("DRIVER_TIME_LIMIT"), "0"))
-	if err := errors.Join(clientErr, concurrencyErr, prefetchErr, timeLimitErr); err != nil {
+	if err := errors.Join(timeoutErr, clientErr, concurrencyErr, prefetchErr, timeLimitErr); err != nil {
 		return err
 	}
 	switch os.Getenv("DRIVER_MODE") {
 	case "produce":
-		return produce(client, arguments[1])
+		return runCommands(client, arguments[1])
 	case "create-topic":
 		if err := client.CreateTopic(context.Background(), altair.Topic{Name: arguments[1]}); err != nil {
 			printError(err)
@@ -72,33 +73,6 @@ func run(arguments []string) error {
 		Queues: strings.Split(arguments[1], ","), Concurrency: concurrency, Prefetch: cmp.Or(prefetch, altair.NoPrefetch),
 		TimeLimit: timeLimit,
 	})
-}
-
-// produce makes as many concurrent calls as each line of the standard input says.
-func produce(client *altair.Client, topic string) error {
-	lines := bufio.NewScanner(os.Stdin)
-	for lines.Scan() {
-		count, err := strconv.Atoi(lines.Text())
-		if err != nil {
-			return err
-		}
-		results := make(chan error)
-		for range count {
-			go func() {
-				_, err := client.Produce(context.Background(), altair.Message{Topic: topic, Value: []byte(`{"id": 0}`)})
-				results <- err
-			}()
-		}
-		for range count {
-			err = cmp.Or(err, <-results)
-		}
-		if err != nil {
-			printError(err)
-		} else {
-			fmt.Println("produced", count)
-		}
-	}
-	return lines.Err()
 }
 
 func work(client *altair.Client, options altair.WorkOptions) error {

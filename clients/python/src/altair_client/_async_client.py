@@ -13,7 +13,8 @@ from ._encoding import Json, encode_json, path_segment, to_bytes
 from ._errors import AltairError, BatchError
 from ._key_requests import DeleteOptions, GetOptions, Key, PutOptions, build_get, build_list, build_write
 from ._message import Message, QueueMessage
-from ._ordered_writer import OrderedWriter
+from ._producer.calls import ProduceCall
+from ._producer.ordered_writer import WriterCache
 from ._record import Acks, Receipt, Record, RecordOptions, parse_receipt
 from ._retries import RetryingCall
 from ._stream import MessageStream, SubscribeOptions
@@ -38,7 +39,7 @@ class AsyncClient:
 
     def __init__(self, addresses: str | Iterable[str], **options: Unpack[ClientOptions]) -> None:
         self._pool = BrokerPool(addresses, options)
-        self._writer = OrderedWriter(self._pool)
+        self._writers = WriterCache(self._pool)
 
     async def produce(
         self,
@@ -49,10 +50,10 @@ class AsyncClient:
         idempotency_key: str | None = None,
         **options: Unpack[RecordOptions],
     ) -> Receipt:
-        """Write a record. Concurrent writes of one key are applied in the order in which they start."""
+        """Write a record. Concurrent calls share requests, and those of one key keep their starting order."""
         record = Record(value, **options)
-        request = _build_produce("/messages", topic, acks, record._json[1:-1], idempotency_key)
-        return parse_receipt(topic, await self._writer.write(request, topic, record._ordering_keys))
+        call = ProduceCall(topic, record, acks, idempotency_key)
+        return parse_receipt(topic, await self._writers.get().produce(call, topic, record._ordering_keys))
 
     async def produce_batch(
         self,
@@ -68,11 +69,14 @@ class AsyncClient:
             return []
         if not all(isinstance(record, Record) for record in batch):
             raise TypeError("each item of a batch must be a Record, such as Record(value, key=key)")
-        fields = b'"atomic":%b,"messages":[%b]' % (encode_json(atomic), b",".join(r._json for r in batch))
-        request = _build_produce("/messages/batch", topic, acks, fields, idempotency_key)
-        request.shape = _responses.batch_results(len(batch))
+        fields = encode_json({"topic": topic, "acks": acks, "atomic": atomic})[1:-1]
+        body = b'{%b,"messages":[%b]}' % (fields, b",".join(record._json for record in batch))
+        headers = {} if idempotency_key is None else {"idempotency-key": idempotency_key}
+        request = Request(
+            "POST", "/messages/batch", body, headers, shape=_responses.batch_results(len(batch))
+        )
         keys = (key for record in batch for key in record._ordering_keys)
-        response = await self._writer.write(request, topic, keys, len(batch))
+        response = await self._writers.get().write(request, topic, keys, len(batch))
         results: list[Receipt | AltairError] = [
             AltairError(result["error"]) if result.get("error") else parse_receipt(topic, result)
             for result in response["results"]
@@ -110,7 +114,9 @@ class AsyncClient:
     async def put(self, topic: str, key: Key, value: object, **options: Unpack[PutOptions]) -> Receipt:
         """Set the value of a key. None deletes the key. A failed condition raises ALT-3016."""
         request = build_write(topic, key, value, options)
-        return parse_receipt(topic, await self._writer.write(request, topic, [to_bytes(key, "the key")]))
+        return parse_receipt(
+            topic, await self._writers.get().write(request, topic, [to_bytes(key, "the key")])
+        )
 
     async def delete(self, topic: str, key: Key, **options: Unpack[DeleteOptions]) -> Receipt:
         """Write a tombstone for a key."""
@@ -178,9 +184,3 @@ def _suppress_code(code: str | None) -> Iterator[None]:
     except AltairError as error:
         if error.code != code:
             raise
-
-
-def _build_produce(path: str, topic: str, acks: Acks, fields: bytes, idempotency_key: str | None) -> Request:
-    body = b'{"topic":%b,"acks":%b,%b}' % (encode_json(topic), encode_json(acks), fields)
-    headers = {} if idempotency_key is None else {"idempotency-key": idempotency_key}
-    return Request("POST", path, body, headers, shape=_responses.RECEIPT)

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import dataclass, field
 from time import monotonic
-from typing import TypedDict
+from typing import Protocol, TypedDict
 from urllib.parse import SplitResult, unquote, urlsplit
 
 import aiohttp
@@ -29,6 +29,8 @@ LIVENESS_TIMEOUT = 1.0
 # The minimum time between searches for an alternative to one impaired broker.
 _HEALTHY_SEARCH_INTERVAL = 30.0
 _MAX_REMEMBERED_WARNINGS = 100
+# aiohttp warns about a larger body unless it is a file.
+_MAX_UNSTREAMED_BYTES = 1 << 20
 
 
 class ClientOptions(TypedDict, total=False):
@@ -58,6 +60,15 @@ class Metrics:
     disconnects: int = 0
 
 
+class ResultStream(Protocol):
+    """An idempotent request whose attempts differ, and whose response is NDJSON."""
+
+    def next_body(self) -> bytes: ...
+    def on_line(self, line: Json) -> None: ...
+    def is_complete(self) -> bool: ...
+    def on_failed_attempt(self, error: AltairError) -> None: ...
+
+
 @dataclass
 class Request:
     method: str
@@ -67,6 +78,7 @@ class Request:
     root: str = "/api/v1"
     shape: Shape = object
     """The fields that a successful response must have."""
+    stream: ResultStream | None = None
 
 
 class BrokerPool:
@@ -155,13 +167,14 @@ class BrokerPool:
             return False
 
     async def _exchange(self, url: str, request: Request, timeout: float) -> Json:
+        body = request.body
         try:
             async with (
                 self.sessions.use() as session,
                 session.request(
                     request.method,
                     url + request.root + request.path,
-                    data=None if request.body is None else io.BytesIO(request.body),
+                    data=io.BytesIO(body) if body and len(body) > _MAX_UNSTREAMED_BYTES else body,
                     headers={
                         "content-type": "application/json",
                         **await self.get_auth_headers(),
@@ -173,7 +186,11 @@ class BrokerPool:
             ):
                 if _is_impaired(response):
                     self._leave_impaired(url)
-                document = _parse_response(url, response, await response.read(), request.shape)
+                if request.stream and response.status < 300:
+                    document = None
+                    await _read_lines(url, response, request.stream)
+                else:
+                    document = _parse_response(url, response, await response.read(), request.shape)
                 self._log_warnings(response.headers.getall("altair-warning", []))
                 if request.method != "GET" and isinstance(document, dict):
                     self._log_warnings(document.get("warnings"))
@@ -189,6 +206,10 @@ class BrokerPool:
             if warning not in self._logged_warnings:
                 self._logged_warnings.add(warning)
                 logger.warning("broker warning: %s", warning)
+
+    def try_another_broker(self) -> None:
+        """Switch to another broker in the background, if one is healthy."""
+        self._leave_impaired(self.url_at(self.cursor))
 
     def _leave_impaired(self, url: str) -> None:
         now = monotonic()
@@ -226,15 +247,30 @@ def _is_impaired(response: aiohttp.ClientResponse) -> bool:
     return response.headers.get("altair-impaired") == "true"
 
 
+async def _read_lines(url: str, response: aiohttp.ClientResponse, stream: ResultStream) -> None:
+    partial_line = b""
+    while part := await response.content.readany():
+        *lines, partial_line = (partial_line + part).split(b"\n")
+        for line in lines:
+            with suppress(ValueError):
+                stream.on_line(json.loads(line))
+    if not stream.is_complete():
+        raise _response_error(url, response, None)
+
+
 def _parse_response(url: str, response: aiohttp.ClientResponse, body: bytes, shape: Shape) -> Json:
-    status = response.status
     document: Json
     try:
         document = json.loads(body) if body else None
-        if status < 300 and matches(document, shape):
+        if response.status < 300 and matches(document, shape):
             return document
     except ValueError:
         document = None
+    raise _response_error(url, response, document)
+
+
+def _response_error(url: str, response: aiohttp.ClientResponse, document: Json) -> AltairError:
+    status = response.status
     if status < 300 or not _is_problem(document):
         document = {
             "detail": f"unexpected response from {url} with status {status}",
@@ -245,7 +281,7 @@ def _parse_response(url: str, response: aiohttp.ClientResponse, body: bytes, sha
     error = AltairError({**document, "status": status})
     if (seconds := response.headers.get("retry-after", "")).isdecimal():
         error.retry_after = float(seconds)
-    raise error
+    return error
 
 
 def _is_problem(document: Json) -> bool:

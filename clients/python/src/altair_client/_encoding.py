@@ -13,6 +13,7 @@ Binary: TypeAlias = bytes | bytearray | memoryview
 Duration: TypeAlias = float | timedelta | str
 """Seconds, a timedelta, or text such as "10m" or "1h 30m"."""
 
+_ENCODER = json.JSONEncoder(allow_nan=False, ensure_ascii=False, separators=(",", ":"))
 _UNIT_SECONDS = {"ms": 0.001, "s": 1, "m": 60, "h": 3600, "d": 86400}
 _DURATION_PART = r"([0-9]+(?:\.[0-9]+)?)(ms|s|m|h|d) ?"
 
@@ -41,7 +42,7 @@ def describe_duration(seconds: float) -> str:
 
 
 def encode_json(document: object) -> bytes:
-    return json.dumps(document, allow_nan=False, ensure_ascii=False, separators=(",", ":")).encode()
+    return _ENCODER.encode(document).encode()
 
 
 def to_bytes(data: object, description: str) -> bytes:

@@ -45,7 +45,8 @@ class Record:
         if key is not None:
             key = json.dumps(key, sort_keys=True) if "key_schema" in document else to_bytes(key, "the key")
         is_delayed = "delay" in document or "deliver_at" in document
-        self._ordering_keys = set() if is_delayed else {key, options.get("partition")} - {None}
+        self._partition = options.get("partition")
+        self._ordering_keys = set() if is_delayed else {key, self._partition} - {None}
 
 
 @dataclass(frozen=True)

@@ -21,6 +21,7 @@ SETTLED = {"settled": int, "refused": [{"lease": str, "error": PROBLEM}]}
 OFFSETS = {"offsets": [{"topic": str, "partition": int}]}
 RESET_PLAN = {"offsets": [{"partition": int, "to": int}]}
 COMMITTED = {"offsets": list, "refused": [{"error": PROBLEM}]}
+_FAILED_RECORDS = {"indexes": [int], "error": PROBLEM, "retry_after_ms": int}
 
 
 @dataclass(frozen=True)
@@ -33,6 +34,21 @@ class Items:
 
 def batch_results(count: int) -> Shape:
     return {"results": Items((RECEIPT, {"error": PROBLEM | {"definite": bool}}), count)}
+
+
+def is_result_line(line: Json) -> bool:
+    """Check a line of the response to a shared request. `matches` would be slow for the receipts."""
+    try:
+        return (
+            all(
+                type(each["index"]) is int and each["receipt"].keys() >= RECEIPT.keys()
+                for each in line["written"]
+            )
+            and all(matches(each, _FAILED_RECORDS) for each in line["failed"])
+            and all(type(index) is int for index in line["deferred"])
+        )
+    except (AttributeError, KeyError, TypeError):
+        return False
 
 
 def matches(document: Json, shape: Json) -> bool:

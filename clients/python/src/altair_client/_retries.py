@@ -3,6 +3,7 @@
 import asyncio
 import random
 import re
+import secrets
 from time import monotonic
 
 from ._broker_pool import ATTEMPT_TIMEOUT, LIVENESS_TIMEOUT, BrokerPool, Request, connection_error
@@ -10,7 +11,7 @@ from ._encoding import Json
 from ._errors import AltairError
 
 _MAX_LONG_POLL = 20.0
-_MIN_ATTEMPT_TIME = 0.025
+MIN_ATTEMPT_TIME = 0.025
 _CONDITION_FAILED = "ALT-3016"
 _INVALID_REQUEST = "ALT-1001"
 
@@ -48,13 +49,13 @@ class FailoverPolicy:
 class RetryingCall:
     """One request and the history of its attempts."""
 
-    def __init__(self, pool: BrokerPool, request: Request, start_time: float | None = None) -> None:
+    def __init__(self, pool: BrokerPool, request: Request, deadline: float | None = None) -> None:
         self._pool = pool
         self._request = request
         self._first_attempt_time = monotonic()
-        self._deadline = (start_time or monotonic()) + pool.timeout
+        self._deadline = deadline or monotonic() + pool.timeout
         self._is_write = "idempotency-key" in request.headers
-        self._is_idempotent = self._is_write or request.method == "GET"
+        self._is_idempotent = self._is_write or request.method == "GET" or bool(request.stream)
         self._has_unknown_attempt = False
         self._failures = 0
         self._policy = FailoverPolicy(pool)
@@ -63,13 +64,14 @@ class RetryingCall:
         if not self._is_idempotent:
             await self._select_live_broker()
         if monotonic() >= self._deadline:
-            detail = "the request timed out while waiting for a broker or for earlier writes of its key"
-            raise AltairError({"detail": detail, "retriable": True, "definite": True})
+            raise timed_out_before_send_error()
         while True:
             cursor = self._pool.cursor
             try:
                 response = await self._attempt(cursor)
             except AltairError as error:
+                if self._request.stream:
+                    self._request.stream.on_failed_attempt(error)
                 may_succeed = error.retriable or self._policy.has_alternative(error, cursor)
                 can_retry = may_succeed and (self._is_idempotent or error.definite)
                 if not can_retry or not await self._back_off(cursor, error.retry_after):
@@ -90,6 +92,8 @@ class RetryingCall:
 
     async def _attempt(self, cursor: int) -> Json:
         request, timeout = self._request, self._deadline - monotonic()
+        if request.stream:
+            request.body = request.stream.next_body()
         if self._is_idempotent:
             is_long_poll = bool(re.search("[?&]wait=", request.path))
             timeout = min(timeout, ATTEMPT_TIMEOUT + is_long_poll * _MAX_LONG_POLL)
@@ -130,7 +134,7 @@ class RetryingCall:
         self._failures += 1
         has_untried_broker = cursor != self._pool.cursor and self._failures % len(self._pool.urls) != 0
         delay = 0 if has_untried_broker else retry_after or backoff(self._failures)
-        if monotonic() + delay >= self._deadline - _MIN_ATTEMPT_TIME:
+        if monotonic() + delay >= self._deadline - MIN_ATTEMPT_TIME:
             return False
         await asyncio.sleep(delay)
         self._pool.metrics.retries += 1
@@ -140,13 +144,35 @@ class RetryingCall:
         """Raise an indefinite error instead of `error` if an earlier attempt may have been applied."""
         # A key never returns to an earlier offset, so a failed if_offset remains definite.
         is_final = error.code == _CONDITION_FAILED and self._request.headers.get("if-match", "*") != "*"
-        # The broker can close the connection while it receives an oversized request, but never applies one.
-        is_final |= error.status == 413 and error.code == _INVALID_REQUEST
-        if self._has_unknown_attempt and error.definite and not is_final:
-            problem = {
-                "code": "ALT-3006",
-                "detail": "the write may or may not have been applied",
-                "reason": f"an earlier attempt got no definite response, and the last one failed: {error}",
-                "status": error.status,
-            }
-            raise AltairError(problem) from error
+        if (
+            self._has_unknown_attempt
+            and not is_final
+            and (corrected := after_unknown_attempt(error)) is not error
+        ):
+            raise corrected
+
+
+def after_unknown_attempt(error: AltairError) -> AltairError:
+    """Return the error of a write if an attempt before the one that failed may have been applied."""
+    # The broker can close the connection while it receives an oversized request, but never applies one.
+    if not error.definite or (error.status == 413 and error.code == _INVALID_REQUEST):
+        return error
+    problem = {
+        "code": "ALT-3006",
+        "detail": "the write may or may not have been applied",
+        "reason": f"an earlier attempt got no definite response, and the last one failed: {error}",
+        "status": error.status,
+    }
+    corrected = AltairError(problem)
+    corrected.__cause__ = error
+    return corrected
+
+
+def timed_out_before_send_error() -> AltairError:
+    detail = "the request timed out while waiting for a broker or for earlier writes of its key"
+    return AltairError({"detail": detail, "retriable": True, "definite": True})
+
+
+def new_idempotency_key() -> str:
+    """Return a key whose prefix tells the broker that it must not evict the keys of applications."""
+    return f"altair-sdk:{secrets.token_hex(16)}"

@@ -1,0 +1,70 @@
+// Tests of shared requests that the conformance suite cannot express, against a real broker.
+
+import assert from "node:assert/strict";
+import { after, before, test } from "node:test";
+
+import { context, propagation, trace } from "@opentelemetry/api";
+import { AsyncLocalStorageContextManager } from "@opentelemetry/context-async-hooks";
+import { W3CTraceContextPropagator } from "@opentelemetry/core";
+
+import { startBroker } from "../../real-broker.js";
+import { Altair } from "../src/index.js";
+
+const options = { timeout: 120_000 };
+/** @type {Awaited<ReturnType<typeof startBroker>>} */
+let broker;
+
+before(async () => {
+  broker = await startBroker();
+});
+after(() => broker.stop());
+
+/** @param {string} topic */
+async function connect(topic) {
+  await new Altair(broker.address).createTopic({ name: topic, partitions: 1 });
+  return new Altair(broker.address);
+}
+
+/** @param {Altair} altair @param {string} topic @returns {Promise<any[]>} */
+const read = async (altair, topic) => (await altair.request("GET", `/topics/${topic}/messages`)).messages;
+
+test("each call of a shared request has its own OpenTelemetry context", options, async () => {
+  context.setGlobalContextManager(new AsyncLocalStorageContextManager());
+  propagation.setGlobalPropagator(new W3CTraceContextPropagator());
+  const altair = await connect("traced");
+  const produce = () => altair.produce({ topic: "traced", value: 1 });
+  const spans = ["1", "2"].map((digit) => ({ traceId: digit.repeat(32), spanId: digit.repeat(16), traceFlags: 1 }));
+  await Promise.all([
+    ...spans.map((span) => context.with(trace.setSpanContext(context.active(), span), produce)),
+    produce(),
+  ]);
+  assert.equal(altair.metrics().requests, 1);
+  assert.deepEqual(
+    (await read(altair, "traced")).map(({ headers }) => headers[0]?.value),
+    [...spans.map((span) => `00-${span.traceId}-${span.spanId}-01`), undefined],
+  );
+});
+
+test("a library that replaces fetch can trace lone calls, but not those of others", options, async (t) => {
+  const [altair, original] = [await connect("patched"), fetch];
+  t.mock.method(globalThis, "fetch", (/** @type {Request} */ request) => {
+    request.headers.set("traceparent", `00-${"1".repeat(32)}-${"1".repeat(16)}-01`);
+    return original(request);
+  });
+  const produce = () => altair.produce({ topic: "patched", value: 1 });
+  await produce();
+  await produce();
+  await Promise.all([produce(), produce()]);
+  assert.deepEqual(
+    (await read(altair, "patched")).map(({ headers }) => headers.length),
+    [1, 1, 0, 0],
+  );
+});
+
+test("requests use the dispatcher of fetch, and decode text that spans several reads", options, async (t) => {
+  const [altair, value] = [await connect("text"), "€".repeat(300_000)];
+  const dispatch = t.mock.method(Reflect.get(globalThis, Symbol.for("undici.globalDispatcher.1")), "dispatch");
+  await altair.produce({ topic: "text", value });
+  assert.ok((await read(altair, "text"))[0].value === value);
+  assert.ok(dispatch.mock.callCount() >= 2);
+});

@@ -1,0 +1,1 @@
+"""Writes: their order, and the requests that concurrent calls share."""

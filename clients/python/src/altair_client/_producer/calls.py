@@ -1,0 +1,93 @@
+"""A call of `produce`, and a group of calls that must stay together."""
+
+import asyncio
+import sys
+from collections.abc import Callable
+from time import monotonic
+
+from .._encoding import Json, encode_json
+from .._errors import AltairError
+from .._record import Acks, Record
+
+# The limits of one request, unless it has a single larger record. Proxies commonly accept 1 MiB.
+MAX_REQUEST_BYTES = 256 << 10
+MAX_REQUEST_RECORDS = 1000
+
+
+class ProduceCall:
+    def __init__(self, topic: str, record: Record, acks: Acks, idempotency_key: str | None) -> None:
+        self.fields = b'"topic":%b,"acks":%b,%b' % (encode_json(topic), encode_json(acks), record._json[1:-1])
+        self.headers = _current_trace()
+        """What a separate request sends as HTTP headers, and a shared one as fields."""
+        self.has_idempotency_key = idempotency_key is not None
+        if idempotency_key is not None:
+            self.headers["idempotency-key"] = idempotency_key
+        self.extra_fields = b""
+        for name, value in self.headers.items():
+            self.extra_fields += b",%b:%b" % (encode_json(name.replace("-", "_")), encode_json(value))
+        self.size = len(self.fields) + len(self.extra_fields)
+        self.partition = record._partition
+        self.result: asyncio.Future[Json] = asyncio.get_running_loop().create_future()
+        self.called_at = monotonic()
+        self.deadline = 0.0
+        """Set when the call leaves the queue for the first time."""
+        self.has_unknown_attempt = False
+        self.last_error: AltairError | None = None
+
+    def resolve(self, receipt: Json) -> None:
+        if not self.result.done():
+            self.result.set_result(receipt)
+
+    def reject(self, error: BaseException) -> None:
+        if not self.result.done():
+            self.result.set_exception(_copy(error) if isinstance(error, AltairError) else error)
+
+
+class CallGroup:
+    """Consecutive calls for one partition. They share a request, in which the broker keeps their order."""
+
+    def __init__(self, first: ProduceCall, on_finished: Callable[["CallGroup"], None]) -> None:
+        self.calls = [first]
+        self.size = first.size
+        self.reserved_bytes = 0
+        """The group's share of the client's memory limit."""
+        self.is_open = True
+        self.unblocked_at = 0.0
+        """When the writes that the group has waited for last succeeded."""
+        self.queued_at = 0.0
+        self.sent_count = 0
+        """The number of calls that are in a request."""
+        self.rejections = 0
+        self.backoff = 0.0
+        self.has_succeeded = False
+        self.on_finished = on_finished
+
+    def try_add(self, call: ProduceCall) -> bool:
+        """Return False if the call cannot join. The broker does not order records with idempotency keys."""
+        can_join = (
+            self.is_open
+            and call.partition == self.calls[0].partition
+            and not (call.has_idempotency_key or self.calls[0].has_idempotency_key)
+            and len(self.calls) < MAX_REQUEST_RECORDS
+            and self.size + call.size <= MAX_REQUEST_BYTES
+        )
+        if can_join:
+            self.calls.append(call)
+            self.size += call.size
+        return can_join
+
+
+def _copy(error: AltairError) -> AltairError:
+    """Give each caller its own exception, because raising one changes its traceback."""
+    copy = AltairError(error.args[0])
+    copy.retry_after, copy.__cause__ = error.retry_after, error.__cause__
+    return copy
+
+
+def _current_trace() -> dict[str, str]:
+    """Return the W3C headers of the active span, if the application uses OpenTelemetry."""
+    if not (inject := getattr(sys.modules.get("opentelemetry.propagate"), "inject", None)):
+        return {}
+    headers: dict[str, str] = {}
+    inject(headers)
+    return {name: value for name, value in headers.items() if name in ("traceparent", "tracestate")}
