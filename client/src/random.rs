@@ -28,9 +28,9 @@ impl Random {
         z ^ (z >> 31)
     }
 
-    /// Generates a unique idempotency key.
+    /// Generates a unique idempotency key. Its prefix tells the broker that it must not evict those of applications.
     pub(crate) fn new_idempotency_key(&self) -> String {
-        Uuid::from_u64_pair(self.next(), self.next()).simple().to_string()
+        format!("altair-sdk:{}", Uuid::from_u64_pair(self.next(), self.next()).simple())
     }
 
     /// Returns a number in `0..bound`, or 0 if `bound` is 0.

@@ -19,54 +19,20 @@ const (
 	minCallBytes    = 512
 	// A request waits for the response to the previous one, but at most this long for each request in flight.
 	pacing = 2 * time.Millisecond
-	// For this long after a rejection, new requests return their rejected calls to the queue.
-	outageDuration = 2 * time.Second
+	// After this many rejections, which take about 3 s, the broker may be at fault rather than the partition.
+	rejectionsPerBroker = 8
+	maxRejectionBackoff = time.Second
 	// How long a cluster without shared requests gets separate ones before the client asks again.
 	unsupportedDuration = time.Minute
 )
 
-// errSendSeparately ends a call that was not written, and needs a request of its own.
-var errSendSeparately = errors.New("altair: the call cannot share a request")
-
-// produceCall is a call of [Client.Produce]. The mutex of the queue guards the fields below done.
-type produceCall struct {
-	ctx               context.Context
-	json              []byte
-	token             string
-	orderingKeys      []writeOrderKey
-	hasIdempotencyKey bool
-	// done is closed when the call has its result, and no request will send it again.
-	done chan struct{}
-
-	receipt receiptDocument
-	err     error
-	// request is nil while the call waits in the queue.
-	request                        *sharedRequest
-	lastFailure                    *Error
-	rejections                     int
-	hasUnknownAttempt, isAbandoned bool
-	isSettled                      bool
-}
-
-// writeOrderKey is a key or an explicit partition of a topic.
-type writeOrderKey struct {
-	topic, key  string
-	isPartition bool
-}
-
-// producer numbers the requests that use it, one at a time.
-type producer struct {
-	id         string
-	sequence   int32
-	isUnusable bool
-}
-
 // tokenQueue holds the calls with one token, because [Config.TokenSource] can choose a user for each call.
 type tokenQueue struct {
-	token    string
-	calls    []*produceCall
+	token string
+	// batches holds single new calls, and retries of calls that have failed together.
+	batches  [][]*produceCall
 	inFlight int
-	// latest is the latest request, until it has a response.
+	// latest is the latest request, until it has ended.
 	latest     *sharedRequest
 	pacedUntil time.Time
 	timer      *time.Timer
@@ -81,8 +47,10 @@ type sendQueue struct {
 	idleProducers []*producer
 	pendingBytes  int
 	// abandoned holds the calls that have returned to their callers, but that a request may still write.
-	abandoned                     map[writeOrderKey][]*produceCall
-	outageUntil, unsupportedUntil time.Time
+	abandoned map[writeOrderKey][]*produceCall
+	// settled holds the calls that have a result, but whose callers have not been woken yet.
+	settled          []*produceCall
+	unsupportedUntil time.Time
 }
 
 func newSendQueue(client *Client) *sendQueue {
@@ -118,7 +86,7 @@ func (q *sendQueue) admit(call *produceCall) error {
 		}
 	}
 	q.pendingBytes += max(len(call.json), minCallBytes)
-	q.add(call)
+	q.addNew(call)
 	return nil
 }
 
@@ -133,16 +101,19 @@ func (q *sendQueue) abandon(call *produceCall) error {
 	if call.request != nil && call.request.stopIfAbandoned(call.ctx.Err()) {
 		return nil
 	}
+	if call.request == nil && !slices.ContainsFunc(call.batch, (*produceCall).isWaiting) {
+		q.settleAll(call.batch, nil)
+		q.wakeCallers()
+		return nil
+	}
+	for _, key := range call.orderingKeys {
+		q.abandoned[key] = append(q.abandoned[key], call)
+	}
 	failure := Error{Detail: "the call ended before it had a result", Reason: call.ctx.Err().Error(), Retriable: true}
 	if call.lastFailure != nil {
 		failure = *call.lastFailure
 	}
-	failure.Definite, failure.cause = call.request == nil, errors.Join(failure.cause, call.ctx.Err())
-	if call.request != nil {
-		for _, key := range call.orderingKeys {
-			q.abandoned[key] = append(q.abandoned[key], call)
-		}
-	}
+	failure.Definite, failure.cause = false, errors.Join(failure.cause, call.ctx.Err())
 	return &failure
 }
 
@@ -163,29 +134,63 @@ func (q *sendQueue) awaitAbandoned(ctx context.Context, keys []writeOrderKey) er
 	return ctx.Err()
 }
 
-// add needs the mutex, as do all methods below but flush.
-func (q *sendQueue) add(call *produceCall) {
-	queue := q.byToken[call.token]
-	if queue == nil {
-		queue = &tokenQueue{token: call.token}
-		q.byToken[call.token] = queue
+// addNew queues a call that no attempt has written. It needs the mutex, as do all methods below but flush.
+func (q *sendQueue) addNew(call *produceCall) {
+	q.releaseProducer(call)
+	call.request, call.batch, call.hasUnknownAttempt = nil, []*produceCall{call}, false
+	if call.isAbandoned {
+		q.settleAll(call.batch, nil)
+	} else {
+		q.push(call.batch)
 	}
-	queue.calls = append(queue.calls, call)
+}
+
+func (q *sendQueue) push(batch []*produceCall) {
+	token := batch[0].token
+	if q.byToken[token] == nil {
+		q.byToken[token] = &tokenQueue{token: token}
+	}
+	queue := q.byToken[token]
+	queue.batches = append(queue.batches, batch)
 	q.scheduleFlush(queue)
 }
 
-// addAfter returns a call from its request to the queue.
-func (q *sendQueue) addAfter(call *produceCall, backoff time.Duration) {
-	call.request = nil
-	time.AfterFunc(backoff, func() {
+// retryLater queues calls that have failed together again after a backoff.
+func (q *sendQueue) retryLater(broker string, batch []*produceCall, failure *Error) {
+	for _, call := range batch {
+		call.request, call.batch, call.rejections = nil, batch, call.rejections+1
+	}
+	if batch[0].rejections == rejectionsPerBroker && failure.Status >= 500 {
+		q.client.brokers.leaveImpaired(broker, q.client.isHealthy)
+	}
+	time.AfterFunc(retryDelay(failure, batch[0].rejections, maxRejectionBackoff), func() {
 		q.mutex.Lock()
 		defer q.mutex.Unlock()
-		q.add(call)
+		q.push(batch)
 	})
 }
 
-// release wakes the caller of a call that has its result.
-func (q *sendQueue) release(call *produceCall) {
+// settleAll gives each call its own error, given the one that has ended its request, if any.
+func (q *sendQueue) settleAll(calls []*produceCall, err error) {
+	for _, call := range calls {
+		q.settle(call, call.finalError(err))
+	}
+}
+
+func (q *sendQueue) settle(call *produceCall, err error) {
+	q.releaseProducer(call)
+	call.isSettled, call.err = true, err
+	q.settled = append(q.settled, call)
+}
+
+func (q *sendQueue) wakeCallers() {
+	for _, call := range q.settled {
+		q.wake(call)
+	}
+	q.settled = nil
+}
+
+func (q *sendQueue) wake(call *produceCall) {
 	q.pendingBytes -= max(len(call.json), minCallBytes)
 	for _, key := range call.orderingKeys {
 		if others := slices.DeleteFunc(q.abandoned[key], func(other *produceCall) bool { return other == call }); len(others) > 0 {
@@ -194,13 +199,14 @@ func (q *sendQueue) release(call *produceCall) {
 			delete(q.abandoned, key)
 		}
 	}
+	call.json = nil // A timer can still refer to the call.
 	close(call.done)
 }
 
 func (q *sendQueue) scheduleFlush(queue *tokenQueue) {
 	switch {
 	case queue.isFlushing:
-	case len(queue.calls) == 0:
+	case len(queue.batches) == 0:
 		if queue.inFlight == 0 {
 			delete(q.byToken, queue.token)
 		}
@@ -217,8 +223,10 @@ func (q *sendQueue) flush(queue *tokenQueue) {
 	q.mutex.Lock()
 	var request *sharedRequest
 	if calls := q.takeCalls(queue); len(calls) > 0 {
-		request = newSharedRequest(q, q.takeProducer(), calls)
-		request.returnsRejectedCalls = time.Now().Before(q.outageUntil)
+		request = newSharedRequest(q, calls)
+		if slices.ContainsFunc(calls, func(call *produceCall) bool { return call.rejections > 0 }) {
+			q.client.counters.retries.Add(1)
+		}
 		queue.inFlight++
 		queue.latest, queue.pacedUntil = request, time.Now().Add(time.Duration(queue.inFlight)*pacing)
 	}
@@ -226,29 +234,42 @@ func (q *sendQueue) flush(queue *tokenQueue) {
 	q.scheduleFlush(queue)
 	q.mutex.Unlock()
 	if request != nil {
-		request.run(func() { q.onResponse(queue, request) })
+		err := request.send()
+		q.mutex.Lock()
+		defer q.mutex.Unlock()
+		request.settleRemaining(err)
+		q.endRequest(queue, request)
+		q.wakeCallers()
 	}
 }
 
-// takeCalls removes the oldest calls that fit into one request.
+// takeCalls removes the oldest calls that fit into one request, and gives the new ones a producer.
 func (q *sendQueue) takeCalls(queue *tokenQueue) (calls []*produceCall) {
-	for size := 0; len(queue.calls) > 0 && len(calls) < maxRequestMessages; {
-		call := queue.calls[0]
-		if len(calls) > 0 && size+len(call.json) > maxRequestBytes {
+	var fresh *producer
+	for size := 0; len(queue.batches) > 0; queue.batches[0], queue.batches = nil, queue.batches[1:] {
+		batch := queue.batches[0]
+		if batch[0].isSettled {
+			continue
+		}
+		for _, call := range batch {
+			size += len(call.json)
+		}
+		if len(calls) > 0 && (size > maxRequestBytes || len(calls)+len(batch) > maxRequestMessages) {
 			break
 		}
-		queue.calls[0] = nil
-		queue.calls = queue.calls[1:]
-		if call.isAbandoned {
-			q.release(call)
-		} else {
-			calls, size = append(calls, call), size+len(call.json)
+		if batch[0].producer == nil {
+			if fresh == nil {
+				fresh = q.takeProducer()
+			}
+			batch[0].producer = fresh
+			fresh.callCount++
 		}
+		calls = append(calls, batch...)
 	}
 	return calls
 }
 
-func (q *sendQueue) onResponse(queue *tokenQueue, request *sharedRequest) {
+func (q *sendQueue) endRequest(queue *tokenQueue, request *sharedRequest) {
 	queue.inFlight--
 	if queue.latest == request {
 		queue.latest = nil
@@ -259,7 +280,8 @@ func (q *sendQueue) onResponse(queue *tokenQueue, request *sharedRequest) {
 	q.scheduleFlush(queue)
 }
 
-func (q *sendQueue) onRefused(status int) {
+// rememberRefusal stops sharing requests for a while, unless only the content of one was refused.
+func (q *sendQueue) rememberRefusal(status int) {
 	if status != http.StatusBadRequest && status != http.StatusRequestEntityTooLarge {
 		q.unsupportedUntil = time.Now().Add(unsupportedDuration)
 	}
@@ -274,8 +296,13 @@ func (q *sendQueue) takeProducer() *producer {
 	return &producer{id: randomID()}
 }
 
-func (q *sendQueue) returnProducer(used *producer) {
-	if !used.isUnusable && used.sequence < math.MaxInt32 {
+func (q *sendQueue) releaseProducer(call *produceCall) {
+	used := call.producer
+	if used == nil {
+		return
+	}
+	call.producer, used.callCount = nil, used.callCount-1
+	if used.callCount == 0 && !used.isUnusable && used.sequence < math.MaxInt32 {
 		used.sequence++
 		q.idleProducers = append(q.idleProducers, used)
 	}

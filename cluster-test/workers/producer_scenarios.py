@@ -16,6 +16,7 @@ from proxy import Proxy, Response
 # In the other clients, concurrent calls have no order.
 ORDERED_CLIENTS = ("asyncio", "js")
 HOUR_MS = 3_600_000
+NO_LEADER = {"code": "ALT-5002", "status": 503, "retriable": True, "definite": True}
 
 
 def behind_proxies(
@@ -149,7 +150,7 @@ def invalid_records(fixture: ScenarioFixture) -> None:
 def cancelled_calls(fixture: ScenarioFixture) -> None:
     """Check that a cancelled call returns at once, and affects neither its request nor its key's order."""
     fixture.restrict(*ORDERED_CLIENTS, "go")
-    for producer, proxy in behind_proxies(fixture):
+    for producer, proxy in behind_proxies(fixture, DRIVER_TIMEOUT_MS="600000"):
         held = HeldResponses(proxy)
         held.wait_for(ids := producer.start(*({"key": f"k{number}"} for number in range(100))))
         cancelled, _companion, *_ = max(held.requests, key=len)
@@ -163,6 +164,56 @@ def cancelled_calls(fixture: ScenarioFixture) -> None:
         held.released.set()
         producer.receipts([*set(ids) - {cancelled}, successor, *other])
         producer.expect("records", sorted(producer.stored_ids()), [*ids, successor, *other])
+
+
+class FalseRejections:
+    """Reports stored records as rejected, as if a proxy had repeated their request during an election."""
+
+    def __init__(self, proxy: Proxy, retry_after_ms: dict[int, int]) -> None:
+        """Reject the batches of these partitions, each with its backoff."""
+        self.retry_after_ms = retry_after_ms
+        self.batches: list[list[int]] = []
+        proxy.rewrite = self.rewrite
+
+    def rewrite(self, request: bytes, response: bytes) -> bytes:
+        """Record the IDs in each rejected batch."""
+        messages, rejected = json.loads(request)["messages"], self.retry_after_ms
+        written = [each for line in response.splitlines() for each in json.loads(line)["written"]]
+        failed = [each for line in response.splitlines() for each in json.loads(line)["failed"]]
+        for partition, backoff in rejected.items():
+            if indexes := [each["index"] for each in written if each["receipt"]["partition"] == partition]:
+                failed.append({"indexes": indexes, "error": NO_LEADER, "retry_after_ms": backoff})
+                self.batches.append([int(messages[index]["value"]) for index in indexes])
+        written = [each for each in written if each["receipt"]["partition"] not in rejected]
+        return json.dumps({"written": written, "failed": failed, "deferred": []}).encode() + b"\n"
+
+    def wait_for(self, ids: list[int]) -> None:
+        """Wait until these calls have been rejected."""
+        wait_until("the calls are rejected", lambda: set(ids) <= set(itertools.chain(*self.batches)))
+
+
+def repeated_requests(fixture: ScenarioFixture) -> None:
+    """Check that a rejection causes no duplicate, even if it is untrue and another call is cancelled."""
+    for producer, proxy in behind_proxies(fixture):
+        rejections = FalseRejections(proxy, {0: 0})
+        for _ in range(2):
+            rejections.wait_for(producer.start(*[{}] * 50))
+        cancelled = max(rejections.batches, key=len)[0]
+        producer.send([{"id": cancelled, "cancel": True}])
+        producer.results([cancelled])
+        rejections.retry_after_ms = {}
+        producer.receipts([*set(range(100)) - {cancelled}])
+        producer.expect("records", sorted(producer.stored_ids()), list(range(100)))
+
+
+def separate_backoffs(fixture: ScenarioFixture) -> None:
+    """Check that the backoff of one partition delays no retry for another."""
+    for producer, proxy in behind_proxies(fixture, {"partitions": 2}):
+        rejections = FalseRejections(proxy, {0: 0, 1: HOUR_MS})
+        ids = producer.start(*[{"partition": 0}, {"partition": 1}] * 50)
+        wait_until("a batch is rejected", rejections.batches.__len__)
+        rejections.retry_after_ms = {1: HOUR_MS}
+        producer.receipts(ids[::2])
 
 
 def bounded_memory(fixture: ScenarioFixture) -> None:
@@ -190,7 +241,7 @@ def unavailable_partition(fixture: ScenarioFixture) -> None:
         for name in fixture.drivers
     ]
     hasty = [
-        Producer(impatient, name, topic_settings=settings, DRIVER_TIMEOUT_MS="5000")
+        Producer(impatient, name, topic_settings=settings, DRIVER_TIMEOUT_MS="1000")
         for name in fixture.drivers
     ]
     calls: dict[Producer, tuple[Document, Document]] = {}
@@ -205,10 +256,8 @@ def unavailable_partition(fixture: ScenarioFixture) -> None:
             ids = producer.start(*calls[producer] * 20)
             producer.receipts(ids[::2])
             waiting[producer] += ids[1::2]
-    for producer, ids in [(producer, producer.start(*calls[producer] * 20)) for producer in hasty]:
-        producer.expect(
-            "failures", ["error" in result for result in producer.results(ids)], [False, True] * 20
-        )
+    for producer, ids in [(producer, producer.start(*[calls[producer][1]] * 20)) for producer in hasty]:
+        producer.expect("failures", sum("error" in result for result in producer.results(ids)), 20)
     for producer in producers:
         producer.expect("early results", producer.finished().keys() & waiting[producer], set())
     cluster.start(3)
@@ -218,4 +267,4 @@ def unavailable_partition(fixture: ScenarioFixture) -> None:
         producer.expect("offsets", offsets, list(range(len(offsets))))
     cluster.wait_for_health()
     for producer in hasty:
-        producer.expect("records", sorted(producer.stored_ids()), list(range(0, 40, 2)))
+        producer.expect("records", producer.stored_ids(), [])

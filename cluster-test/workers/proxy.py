@@ -48,6 +48,8 @@ class Proxy(ThreadingHTTPServer):
         self.dropped_connections: list[socket.socket] = []
         self.dropped_requests: list[str] = []
         self.paths: list[str] = []
+        # Gets the bodies of each forwarded POST request and of its response, and returns the body to send.
+        self.rewrite: Callable[[bytes, bytes], bytes] = lambda _, response: response
         # Gets the body of each forwarded POST request, and can block. If it returns True, the client gets no
         # response, or only the first of several lines.
         self.loses_response: Callable[[bytes], bool] = lambda _: False
@@ -95,7 +97,9 @@ class ProxyConnection(BaseHTTPRequestHandler):
         is_lost = False
         if not response:
             response = self.forward(body)
-            is_lost = is_post and proxy.loses_response(body)
+            if is_post:
+                is_lost = proxy.loses_response(body)
+                response = response._replace(body=proxy.rewrite(body, response.body))
         self.close_connection |= is_lost
         first_line, newline, rest = response.body.partition(b"\n")
         if is_lost and not rest:

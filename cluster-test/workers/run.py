@@ -68,6 +68,8 @@ SCENARIOS = [
     producer_scenarios.gateway_without_shared_requests,
     producer_scenarios.invalid_records,
     producer_scenarios.cancelled_calls,
+    producer_scenarios.repeated_requests,
+    producer_scenarios.separate_backoffs,
     producer_scenarios.bounded_memory,
     producer_load_scenarios.sequential_calls,
 ]

@@ -122,7 +122,9 @@ pub use mirrors::{
     parse_source_addresses,
 };
 pub use produce::ProduceHandler;
-pub use produce::independent_types::{IndependentOutcome, IndependentProduceRequest, IndependentRecord};
+pub use produce::independent_types::{
+    IndependentOutcome, IndependentProduceRequest, IndependentRecord, ProducerSequence,
+};
 pub use queues::{
     AcknowledgeType, AcknowledgedRange, AcquiredBatch, AssignedTopic, QueueMember, ShareFetchRequest,
     ShareGroupMember, ShareHeartbeatRequest, ShareResponse, ShareSessionLeases,

@@ -102,7 +102,7 @@ async fn invalid_records_fail_alone_and_excess_records_are_deferred() {
     }
     assert_eq!(stored(&broker, "value").await.len(), 2);
     for (id, sequence, count) in [("a b", 2, 1), ("p", 1_u32 << 31, 1), ("p", 2, 0), ("p", 2, 1001)] {
-        let body = json!({"producer_id": id, "sequence": sequence, "messages": vec![7; count]});
+        let body = json!({"producer_id": id, "sequence": sequence, "messages": vec![&half; count]});
         assert_eq!(send(http(&broker), REQUEST_LINE, body).await.0, 400, "{id} {sequence} {count}");
     }
     broker.stop().await;
@@ -140,5 +140,23 @@ async fn records_inherit_the_trace_of_the_request_only_on_demand() {
     let parents: Value =
         stored(&broker, "headers").await.iter().map(|headers| headers[0]["value"].clone()).collect();
     assert_eq!(parents, json!([null, own, null, own, shared]));
+    broker.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn retry_can_share_a_later_request_and_gets_the_stored_timestamps() {
+    let broker = start().await;
+    broker.topic("t", 1).await;
+    let [new, retry] = [
+        json!({"topic": "t", "value": "a"}),
+        json!({"topic": "t", "value": "a", "producer_id": "p", "sequence": 5}),
+    ];
+    post_until_stored(&broker, 5, &json!([new, new])).await;
+    let body = json!({"producer_id": "q", "sequence": 0, "messages": [retry, new, retry]});
+    assert_eq!(post_body(&broker, "", body).await, ["duplicate", "written", "duplicate"]);
+    let body = json!({"producer_id": "q", "sequence": 1, "messages": [retry, retry]});
+    let (_, line) = send(http(&broker), REQUEST_LINE, body).await;
+    let timestamps = [0, 1].map(|index| line["written"][index]["receipt"]["timestamp_ms"].clone());
+    assert_eq!(timestamps, stored(&broker, "timestamp_ms").await[..2]);
     broker.stop().await;
 }

@@ -808,20 +808,15 @@ async fn call_fetch_operation(
 async fn produce_independently(api: &Api, context: &RequestContext, topic: String) -> Result<(), ApiError> {
     let record = |idempotency_key| api::IndependentRecord {
         index: 0,
+        first_request: api::ProducerSequence { producer_id: "p".into(), sequence: 0 },
         topic: topic.clone(),
         partition: None,
         record: Ok(api::UnencodedRecord { key: Some("k".into()), ..Default::default() }),
         idempotency_key,
         trace: None,
     };
-    let (producer_id, records) = ("p".to_owned(), vec![record(None), record(Some("k".to_owned()))]);
-    let request = api::IndependentProduceRequest {
-        producer_id,
-        sequence: 0,
-        is_retry: false,
-        records,
-        unparsed: Vec::new(),
-    };
+    let records = vec![record(None), record(Some("k".to_owned()))];
+    let request = api::IndependentProduceRequest { is_retry: false, records, unparsed: Vec::new() };
     let (sender, outcomes) = std::sync::mpsc::sync_channel(2);
     let report = Box::new(move |outcome| sender.send(outcome).unwrap());
     api.produce.produce_independently(context, request, report).await?;

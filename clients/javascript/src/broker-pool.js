@@ -15,7 +15,8 @@ const MAX_REMEMBERED_WARNINGS = 100;
  * @typedef {object} Credentials
  * @property {string} [token] An API token from `altair-cli token create`, or another bearer token that the brokers
  *   accept.
- * @property {() => string} [tokenSource] Returns the current token. It is called for each request and connection.
+ * @property {() => string} [tokenSource] Returns the current token. It is called for each request, connection and
+ *   `produce` call.
  * @property {string} [user]
  * @property {string} [password]
  */
@@ -87,6 +88,11 @@ export class Brokers {
   /** Identifies the current broker for `addressAt` and `failOver`. */
   get cursor() {
     return this.#cursor;
+  }
+
+  /** Identifies the caller's credentials, because a token source can choose a user for each call. */
+  currentToken() {
+    return (this.#tokenSource && this.addressAt(0).authorization) ?? "";
   }
 
   /** Throws if the token source fails. @param {number} cursor @returns {BrokerAddress} */

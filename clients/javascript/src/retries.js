@@ -87,7 +87,7 @@ export async function sendWithRetries(brokers, request, deadline) {
  * @param {number} backoffMs
  * @param {number} deadline
  */
-export async function backOff(backoffMs, deadline) {
+async function backOff(backoffMs, deadline) {
   const latestStart = deadline - MIN_RETRY_ATTEMPT_MS;
   if (Date.now() + backoffMs >= latestStart) return false;
   await new Promise((resolve) => setTimeout(resolve, backoffMs));

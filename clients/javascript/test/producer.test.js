@@ -1,6 +1,7 @@
 // Tests of shared requests that the conformance suite cannot express, against a real broker.
 
 import assert from "node:assert/strict";
+import { AsyncLocalStorage } from "node:async_hooks";
 import { after, before, test } from "node:test";
 
 import { context, propagation, trace } from "@opentelemetry/api";
@@ -67,4 +68,24 @@ test("requests use the dispatcher of fetch, and decode text that spans several r
   await altair.produce({ topic: "text", value });
   assert.ok((await read(altair, "text"))[0].value === value);
   assert.ok(dispatch.mock.callCount() >= 2);
+});
+
+test("calls share a request only if the token source gives them the same token", options, async (t) => {
+  await connect("tenants");
+  const [tenant, original] = [new AsyncLocalStorage(), fetch];
+  /** @type {string[]} */
+  const requests = [];
+  t.mock.method(globalThis, "fetch", async (/** @type {Request} */ request) => {
+    if (request.method !== "POST") return original(request);
+    const values = (await request.clone().json()).messages.map((/** @type {any} */ message) => message.value);
+    requests.push(`${request.headers.get("authorization")}: ${values}`);
+    request.headers.delete("authorization");
+    return original(request);
+  });
+  const altair = new Altair(broker.address, { tokenSource: () => String(tenant.getStore()) });
+  for (const key of [null, "k"])
+    await Promise.all(
+      ["a", "b", "a"].map((value) => tenant.run(value, () => altair.produce({ topic: "tenants", key, value }))),
+    );
+  assert.deepEqual(requests.sort(), ["Bearer a: a", "Bearer a: a", "Bearer a: a,a", "Bearer b: b", "Bearer b: b"]);
 });

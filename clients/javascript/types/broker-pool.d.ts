@@ -7,7 +7,8 @@ export type Credentials = {
      */
     token?: string;
     /**
-     * Returns the current token. It is called for each request and connection.
+     * Returns the current token. It is called for each request, connection and
+     * `produce` call.
      */
     tokenSource?: () => string;
     user?: string;
@@ -37,7 +38,8 @@ export type RequestWatchdog = (timeoutMs: number, abort: (elapsedMs: number) => 
  * @typedef {object} Credentials
  * @property {string} [token] An API token from `altair-cli token create`, or another bearer token that the brokers
  *   accept.
- * @property {() => string} [tokenSource] Returns the current token. It is called for each request and connection.
+ * @property {() => string} [tokenSource] Returns the current token. It is called for each request, connection and
+ *   `produce` call.
  * @property {string} [user]
  * @property {string} [password]
  */
@@ -68,6 +70,8 @@ export declare class Brokers {
     get count(): number;
     /** Identifies the current broker for `addressAt` and `failOver`. */
     get cursor(): number;
+    /** Identifies the caller's credentials, because a token source can choose a user for each call. */
+    currentToken(): string;
     /** Throws if the token source fails. @param {number} cursor @returns {BrokerAddress} */
     addressAt(cursor: number): BrokerAddress;
     /**

@@ -24,13 +24,6 @@ export declare const MIN_RETRY_ATTEMPT_MS = 25;
  * @param {number} deadline
  */
 export declare function sendWithRetries(brokers: Brokers, request: RestRequest, deadline: number): Promise<any>;
-/**
- * Waits before a retry. Returns false if too little time remains for another attempt, whose timeout would then
- * hide the error of the previous one.
- * @param {number} backoffMs
- * @param {number} deadline
- */
-export declare function backOff(backoffMs: number, deadline: number): Promise<boolean>;
 /** Only Node reports that a connection was refused, in which case the request was never sent. */
 export declare function mayHaveBeenApplied(/** @type {any} */ error: any): boolean;
 export declare function timedOutBeforeSendError(): AltairError;

@@ -1,13 +1,15 @@
+import asyncio
 import ssl
 import subprocess
 from contextlib import suppress
+from contextvars import ContextVar
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from queue import SimpleQueue
 from urllib.parse import quote
 
 import pytest
 
-from altair_client import AltairError, Client, WebhookVerificationError, verify_webhook
+from altair_client import AltairError, AsyncClient, Client, WebhookVerificationError, verify_webhook
 
 from harness import BINARY, TIMEOUT, serve, start_broker, wait_for
 
@@ -40,10 +42,25 @@ def test_authentication_over_tls(tmp_path, monkeypatch):
             assert (
                 client.produce("orders", 1).offset == next(iter(client.subscribe("orders", start=-1))).offset
             )
+        asyncio.run(check_each_call_has_its_own_token(url, tls, token))
         with pytest.raises(AltairError, match="certificate verify failed"):
             Client(url, token=token).work("billing", print)
         with pytest.raises(AltairError, check=lambda error: error.status == 401):
             list(Client(url, tls=tls).subscribe("orders"))
+
+
+async def check_each_call_has_its_own_token(url, tls, token):
+    current = ContextVar("token")
+
+    async def produce(own_token, key):
+        current.set(own_token)
+        return await client.produce("orders", 1, key=key)
+
+    async with AsyncClient(url, tls=tls, token=current.get) as client:
+        for key in (None, "k"):
+            calls = [produce(own_token, key) for own_token in (token, "wrong", token)]
+            results = await asyncio.gather(*calls, return_exceptions=True)
+            assert [getattr(result, "status", 200) for result in results] == [200, 401, 200]
 
 
 def can_log_in(client):

@@ -42,9 +42,7 @@ def read_blocks(page):
             chapter = section if level == "##" else chapter
         elif language == "sh":
             number += 1
-            yield Block(
-                chapter, section, number, " ".join(text[end : match.start()].split()).split(". ")[-1], body
-            )
+            yield Block(chapter, section, number, " ".join(text[end : match.start()].split()).split(". ")[-1], body)
         elif page == PAGE:
             sys.exit(f"{section} has a block that is not marked as sh, so no test can run it")
         end = match.end()
@@ -75,9 +73,7 @@ def check_coverage():
     problems = [f"no scenario runs the block {block.name}" for block in blocks if block.name not in executed]
     rows = set(re.findall(r"^\|.*\]\(#?(.*?)\)", text.split("\n## ")[0], re.M)) - TESTED_ELSEWHERE
     chapters = set(map(anchor, re.findall(r"^## (.*)", text, re.M))) - SECTIONS_WITHOUT_PROCEDURE
-    problems += [
-        f"{name} has no commands" for name in (rows | chapters) - {block.chapter for block in blocks}
-    ]
+    problems += [f"{name} has no commands" for name in (rows | chapters) - {block.chapter for block in blocks}]
     problems += [f"{name} has no row in the table of symptoms" for name in chapters - rows]
     if problems:
         sys.exit("\n".join(problems))

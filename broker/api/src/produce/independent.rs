@@ -1,8 +1,8 @@
 //! Produces the records of unrelated SDK calls that share a request.
 //!
 //! Each record is validated alone. The valid ones form one batch per partition, which carries the producer ID and
-//! the sequence number of the request. A retry forms the same batches, so a partition needs only one entry per
-//! producer to recognize them. A record with an application's idempotency key has a batch of its own.
+//! the sequence number of their first request. A retry forms the same batches, so a partition needs only one entry
+//! per producer to recognize them. A record with an application's idempotency key has a batch of its own.
 //!
 //! No write waits for a leader. The client retries instead, so an unavailable partition occupies no connections.
 
@@ -21,7 +21,9 @@ use wire::ids::PartitionIndex;
 use wire::murmur2::partition_for_key;
 use wire::record::BATCH_HEADER_LEN;
 
-use super::independent_types::{IndependentOutcome, IndependentProduceRequest, IndependentRecord};
+use super::independent_types::{
+    IndependentOutcome, IndependentProduceRequest, IndependentRecord, ProducerSequence,
+};
 use super::{ProduceHandler, add_trace_context, produce_span_facts};
 use crate::access::audit::pending_entries::AdmittedRequestAudit;
 use crate::access::tracing_spans::{ActiveSpan, SpanAttributes};
@@ -38,8 +40,6 @@ use crate::{
 /// The state that all writes of a request share.
 struct SharedRequest {
     context: RequestContext,
-    producer_id: String,
-    sequence: u32,
     validation_deadline: Instant,
     limiter: FanOutLimiter,
     report: Box<dyn Fn(IndependentOutcome) + Send + Sync>,
@@ -67,8 +67,8 @@ impl ProduceHandler {
         let (admitted, context) =
             (self.access.admit(context, Operation::ProduceIndependently, &[]), context.clone());
         self.access.run_admitted(admitted, async move {
-            let IndependentProduceRequest { producer_id, sequence, is_retry, records, unparsed } = request;
-            check_producer(&producer_id, sequence)?;
+            let IndependentProduceRequest { is_retry, records, unparsed } = request;
+            records.iter().try_for_each(|record| check_producer(&record.first_request))?;
             if self.access.deps().metadata.image().feature_level < SDK_PRODUCERS {
                 Box::pin(self.require_sdk_producers(is_retry, context.deadline)).await?;
             }
@@ -76,13 +76,15 @@ impl ProduceHandler {
                 .into_iter()
                 .for_each(|(index, error)| report(IndependentOutcome::Failed(vec![index], error)));
             let (validation_deadline, limiter) = (validation_deadline(), FanOutLimiter::default());
-            let shared =
-                SharedRequest { context, producer_id, sequence, validation_deadline, limiter, report };
-            let (mut with_keys, mut by_topic) = (Vec::new(), BTreeMap::<String, Vec<_>>::new());
+            let shared = SharedRequest { context, validation_deadline, limiter, report };
+            let (mut with_keys, mut by_topic) = (Vec::new(), BTreeMap::<_, Vec<_>>::new());
             for mut record in records {
                 match record.idempotency_key {
                     Some(_) => with_keys.push(self.write_with_own_key(&shared, record)),
-                    None => by_topic.entry(std::mem::take(&mut record.topic)).or_default().push(record),
+                    None => by_topic
+                        .entry((std::mem::take(&mut record.topic), record.first_request.clone()))
+                        .or_default()
+                        .push(record),
                 }
             }
             let topics =
@@ -103,7 +105,7 @@ impl ProduceHandler {
     }
 
     async fn write_with_own_key(&self, shared: &SharedRequest, record: IndependentRecord) {
-        let IndependentRecord { index, topic, partition, record, idempotency_key, trace } = record;
+        let IndependentRecord { index, topic, partition, record, idempotency_key, trace, .. } = record;
         let (trace, trace_state) = trace.unzip();
         let context =
             RequestContext { trace, trace_state: trace_state.unwrap_or_default(), ..shared.context.clone() };
@@ -118,15 +120,20 @@ impl ProduceHandler {
         (shared.report)(to_outcome(write.await, vec![index], Vec::new()));
     }
 
-    async fn write_topic(&self, shared: &SharedRequest, name: String, records: Vec<IndependentRecord>) {
+    async fn write_topic(
+        &self,
+        shared: &SharedRequest,
+        (name, first_request): (String, ProducerSequence),
+        records: Vec<IndependentRecord>,
+    ) {
         let (started, indexes) = (Instant::now(), records.iter().map(|record| record.index).collect());
         let (topic, valid) = match self.validate_topic(shared, &name, records).await {
             Ok(validated) => validated,
             Err(error) => return (shared.report)(IndependentOutcome::Failed(indexes, error)),
         };
         let key = IdempotencyKey::for_http_producer(
-            &shared.producer_id,
-            shared.sequence,
+            &first_request.producer_id,
+            first_request.sequence,
             &name,
             &shared.context.principal,
         );
@@ -301,14 +308,14 @@ impl ProduceHandler {
     }
 }
 
-fn check_producer(producer_id: &str, sequence: u32) -> Result<(), ApiError> {
+fn check_producer(ProducerSequence { producer_id, sequence }: &ProducerSequence) -> Result<(), ApiError> {
     if IdempotencyKey::new_internal(producer_id).is_err() {
         return Err(invalid(
             "the producer ID must be 1 to 255 visible ASCII characters",
             "use a random UUID",
         ));
     }
-    i32::try_from(sequence).map(drop).map_err(|_| {
+    i32::try_from(*sequence).map(drop).map_err(|_| {
         invalid("the sequence number must be at most 2147483647", "continue with a new producer ID")
     })
 }

@@ -7,13 +7,18 @@ use wire::ids::PartitionIndex;
 
 use crate::{PartitionProduceOutcome, TraceParent, UnencodedRecord};
 
+/// Identifies the request in which a record was first sent.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ProducerSequence {
+    /// A random name. The client uses it again when it no longer retries any record of that request.
+    pub producer_id: Arc<str>,
+    /// Increases with each use of the name.
+    pub sequence: u32,
+}
+
 /// The records of unrelated calls, each of which succeeds or fails on its own.
 #[derive(Debug, Clone)]
 pub struct IndependentProduceRequest {
-    /// A random name that the client uses for one request at a time.
-    pub producer_id: String,
-    /// Increases with each request of the producer, but not with a retry.
-    pub sequence: u32,
     /// True if an earlier attempt may have written records.
     pub is_retry: bool,
     /// The records, in call order.
@@ -27,6 +32,8 @@ pub struct IndependentProduceRequest {
 pub struct IndependentRecord {
     /// Identifies the record in the outcomes.
     pub index: usize,
+    /// The same in every attempt.
+    pub first_request: ProducerSequence,
     /// The topic name.
     pub topic: String,
     /// If `None`, the broker chooses the partition.

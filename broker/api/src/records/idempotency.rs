@@ -39,7 +39,7 @@ use crate::{
 
 /// The sequence number of a probe. It is far beyond any sequence number that the batch of a key can reach.
 const PROBE_SEQUENCE: u32 = 1 << 30;
-/// Begins the keys that the Python, JavaScript and Go SDKs generate.
+/// Begins the keys that the SDKs generate.
 const GENERATED_KEY_PREFIX: &str = "altair-sdk:";
 /// Maximum length of a key, in bytes.
 const KEY_BYTES_MAX: usize = 255;
@@ -114,7 +114,7 @@ impl IdempotencyKey {
         let kind = match text {
             _ if image.feature_level < feature_level::SDK_PRODUCERS => ProducerKind::Application,
             _ if text.starts_with(GENERATED_KEY_PREFIX) => ProducerKind::GeneratedKey,
-            // The Rust SDK and older releases of the others generate these, but so does an application that uses MD5.
+            // Older SDKs generate these, but so does an application that uses MD5.
             _ if text.len() == 32 && text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f')) => {
                 ProducerKind::HexadecimalKey
             }

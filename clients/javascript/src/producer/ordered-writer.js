@@ -16,7 +16,10 @@ const MIN_CALL_CHARS = 512;
 export class OrderedWriter {
   #brokers;
   #timeout;
-  #queue;
+  /** Only calls with the same token share requests. @type {Map<string, SendQueue>} */
+  #queues = new Map();
+  /** @type {import("./send-queue.js").ClusterState} */
+  #cluster = { idleProducers: [], unsupportedUntil: 0 };
   #pendingChars = 0;
   /**
    * The latest unfinished write for each ordering key. `done` resolves to the time at which it succeeded, or else to the
@@ -29,15 +32,15 @@ export class OrderedWriter {
   constructor(brokers, timeout) {
     this.#brokers = brokers;
     this.#timeout = timeout;
-    this.#queue = new SendQueue(brokers, timeout);
   }
 
   /** @param {Record<string, any>} message @param {import("./produce-call.js").CallOptions} options */
   write(message, options) {
     checkIdempotencyKey(options.idempotencyKey);
     if (this.#pendingChars >= MAX_PENDING_CHARS) return Promise.reject(bufferFullError());
-    const [keys, call] = [orderingKeys(options.topic, message), new ProduceCall(message, options)];
-    const group = this.#joinGroup(call, keys, message.partition) ?? this.#startGroup(call, keys, message.partition);
+    const keys = orderingKeys(options.topic, message);
+    const call = new ProduceCall(message, options, this.#brokers.currentToken());
+    const group = this.#joinGroup(call, keys) ?? this.#startGroup(call, keys);
     const chars = Math.max(call.chars, MIN_CALL_CHARS);
     group.reservedChars += chars;
     this.#pendingChars += chars;
@@ -48,11 +51,10 @@ export class OrderedWriter {
    * Adds a call to the group before it, unless it must also wait for another write.
    * @param {ProduceCall} call
    * @param {string[]} keys
-   * @param {unknown} partition
    */
-  #joinGroup(call, keys, partition) {
+  #joinGroup(call, keys) {
     const [last, other = last] = keys.flatMap((key) => this.#lastWrites.get(key) ?? []);
-    if (other !== last || !last?.group?.tryAdd(call, partition)) return undefined;
+    if (other !== last || !last?.group?.tryAdd(call)) return undefined;
     for (const key of keys.filter((key) => !this.#lastWrites.has(key))) {
       last.keys.push(key);
       this.#lastWrites.set(key, last);
@@ -60,17 +62,22 @@ export class OrderedWriter {
     return last.group;
   }
 
-  /** @param {ProduceCall} call @param {string[]} keys @param {unknown} partition */
-  #startGroup(call, keys, partition) {
-    const group = new CallGroup(call, partition);
+  /** @param {ProduceCall} call @param {string[]} keys */
+  #startGroup(call, keys) {
+    const group = new CallGroup(call);
+    const queue = this.#queues.get(call.token) ?? new SendQueue(this.#brokers, this.#timeout, this.#cluster);
+    if (queue.groupCount === 0) this.#queues.set(call.token, queue);
+    queue.groupCount += 1;
     /** @type {(startTime: number, resolve?: (value: void) => void) => void} */
     const start = (startTime, resolve) => {
       group.unblockedAt = startTime;
       group.onFinished = () => {
         this.#pendingChars -= group.reservedChars;
+        queue.groupCount -= 1;
+        if (queue.groupCount === 0) this.#queues.delete(call.token);
         resolve?.();
       };
-      this.#queue.add(group);
+      queue.add(group);
     };
     if (keys.length === 0) start(0);
     else void this.#enqueue(keys, (startTime) => new Promise((resolve) => start(startTime, resolve)), group);

@@ -1,8 +1,9 @@
 // A call of `produce`, and a group of calls that must stay together.
 
+import { AltairError } from "../error.js";
+import { errorAfterUnknownAttempt } from "../key-requests.js";
 import { toJsonStrict } from "../serialize.js";
 
-/** @import { AltairError } from "../error.js" */
 /**
  * @typedef {object} CallOptions
  * @property {string} topic
@@ -10,6 +11,8 @@ import { toJsonStrict } from "../serialize.js";
  * @property {string | undefined} idempotencyKey
  * @property {AbortSignal | undefined} signal
  */
+/** @typedef {{ id: string, sequence: number, callCount: number, isUsable: boolean }} Producer */
+/** @typedef {{ producer: Producer, group: CallGroup }} Sending */
 
 /** The limits of one request, unless it has a single larger message. Proxies commonly accept 1 MiB. */
 export const MAX_REQUEST_CHARS = 256 << 10;
@@ -26,7 +29,12 @@ export class ProduceCall {
   hasUnknownAttempt = false;
   /** @type {AltairError | undefined} */
   lastError;
+  /** How often the broker has rejected the message for now. */
+  rejections = 0;
+  /** Set from the first attempt until no request will send the message under that identity. @type {Sending | undefined} */
+  sending;
   trace = currentTrace();
+  runInContext = captureContext();
   /** @type {{ resolve: (receipt: unknown) => void, reject: (error: unknown) => void } | undefined} */
   #resolvers;
   /** @type {(() => void) | undefined} */
@@ -36,11 +44,17 @@ export class ProduceCall {
     this.#resolvers = { resolve, reject };
   });
 
-  /** @param {Record<string, any>} message In the format of the REST API. @param {CallOptions} options */
-  constructor(message, options) {
+  /**
+   * @param {Record<string, any>} message In the format of the REST API.
+   * @param {CallOptions} options
+   * @param {string} token What the token source returns for this caller, if there is one.
+   */
+  constructor(message, options, token) {
     const { topic = null, acks, idempotencyKey, signal } = options;
     signal?.throwIfAborted();
     this.options = options;
+    this.token = token;
+    this.partition = message.partition;
     this.messageJson = toJsonStrict(message);
     this.optionsJson = JSON.stringify({ topic, acks, idempotency_key: idempotencyKey, ...this.trace });
     this.chars = this.messageJson.length + this.optionsJson.length;
@@ -59,6 +73,19 @@ export class ProduceCall {
     this.#settle()?.reject(error);
   }
 
+  /** Like `reject`, but allows for earlier attempts. @param {unknown} error */
+  fail(error) {
+    const isUnknown = this.hasUnknownAttempt && error instanceof AltairError && !isOversized(error);
+    this.reject(isUnknown ? errorAfterUnknownAttempt(error, {}) : error);
+  }
+
+  /** Rejects a call whose message is still being sent with those of others. */
+  timeOutWhileSending() {
+    const detail = "the call timed out, and the message may or may not have been written";
+    const problem = { code: "ALT-3006", detail, reason: this.lastError?.message ?? "", retriable: true };
+    this.reject(new AltairError(problem, { cause: this.lastError }));
+  }
+
   #settle() {
     this.isSettled = true;
     if (this.#onAbort) this.options.signal?.removeEventListener("abort", this.#onAbort);
@@ -73,36 +100,33 @@ export class CallGroup {
   /** When the writes that the group has waited for last succeeded, or 0. */
   unblockedAt = 0;
   queuedAt = 0;
-  /** The number of calls that are in a request. */
+  /** The number of calls that are in a request, or wait for a retry. */
   sentCount = 0;
-  /** How often the broker has rejected the group, and the least time before its next attempt. */
-  rejections = 0;
-  backoffMs = 0;
+  needsSeparateRequests = false;
   hasSucceeded = false;
   /** The group's share of the client's memory limit. */
   reservedChars = 0;
   /** @type {(() => void) | undefined} */
   onFinished;
 
-  /** @param {ProduceCall} first @param {unknown} partition The explicit partition of all calls, if any. */
-  constructor(first, partition) {
+  /** @param {ProduceCall} first */
+  constructor(first) {
     this.calls = [first];
     this.chars = first.chars;
-    this.options = first.options;
-    this.partition = partition;
+    this.first = first;
   }
 
   /**
    * Returns false if the call cannot join. The broker does not order messages that have idempotency keys.
    * @param {ProduceCall} call
-   * @param {unknown} partition
    */
-  tryAdd(call, partition) {
+  tryAdd(call) {
     const canJoin =
       this.isOpen &&
-      this.partition === partition &&
-      this.options.acks === call.options.acks &&
-      (this.options.idempotencyKey ?? call.options.idempotencyKey) === undefined &&
+      this.first.partition === call.partition &&
+      this.first.token === call.token &&
+      this.first.options.acks === call.options.acks &&
+      (this.first.options.idempotencyKey ?? call.options.idempotencyKey) === undefined &&
       this.calls.length < MAX_REQUEST_MESSAGES &&
       this.chars + call.chars <= MAX_REQUEST_CHARS;
     if (!canJoin) return false;
@@ -112,9 +136,33 @@ export class CallGroup {
   }
 }
 
+/** The broker can close the connection while it receives an oversized request, but never applies one. */
+function isOversized(/** @type {AltairError} */ error) {
+  return error.status === 413 && error.code === "ALT-1001";
+}
+
 /** Combines two JSON objects that are not empty. @param {string} first @param {string} second */
 export function mergeJson(first, second) {
   return `${first.slice(0, -1)},${second.slice(1)}`;
+}
+
+/**
+ * Returns a function that runs one task at a time in the current asynchronous context, which a token source or a tracer
+ * can read. A promise runs its callbacks in the context in which they were registered.
+ * @returns {(task: () => void) => void}
+ */
+function captureContext() {
+  /** @type {(task: () => void) => void} */
+  let submit;
+  const awaitTask = () =>
+    void new Promise((resolve) => {
+      submit = resolve;
+    }).then((task) => {
+      awaitTask();
+      task();
+    });
+  awaitTask();
+  return (task) => submit(task);
 }
 
 /** Returns the W3C headers of the active OpenTelemetry span, if any. */

@@ -1,79 +1,100 @@
 // Decides when calls are sent, and which of them share a request. ADR 28 gives the reasons.
 
 import { MIN_RETRY_ATTEMPT_MS, randomId, timedOutBeforeSendError } from "../retries.js";
-import { MAX_REQUEST_CHARS, MAX_REQUEST_MESSAGES } from "./produce-call.js";
+import { CallGroup, MAX_REQUEST_CHARS, MAX_REQUEST_MESSAGES } from "./produce-call.js";
 import { sendSeparately } from "./separate-requests.js";
 import { SharedRequest } from "./shared-request.js";
 
-/** @import { CallGroup } from "./produce-call.js" */
+/** @import { AltairError } from "../error.js" */
+/** @import { ProduceCall, Producer, Sending } from "./produce-call.js" */
+/** @typedef {{ idleProducers: Producer[], unsupportedUntil: number }} ClusterState What all queues of a client share. */
+/** @typedef {{ calls: ProduceCall[], chars: number }} RetriedBatch Calls that have failed together. */
 
 /** A request waits for the response to the previous one, but at most this long for each request in flight. */
 const PACING_MS = 2;
-/** For this long after a rejection, new requests return their rejected calls to the queue instead of retrying them. */
-const OUTAGE_MS = 2000;
 /** How long a cluster without shared requests gets separate ones before the client asks again. */
 const UNSUPPORTED_MS = 60_000;
+/** After this many rejections, which take about 3 s, the broker may be at fault rather than the partition. */
+const REJECTIONS_PER_BROKER = 8;
 const MAX_SEQUENCE = 2 ** 31 - 1;
 
 export class SendQueue {
+  /** The number of unfinished groups that use this queue. */
+  groupCount = 0;
   #brokers;
   #timeout;
-  /** The queue is `#oldest` from its end, followed by `#newest`. @type {CallGroup[]} */
+  #cluster;
+  /** The queue is `#oldest` from its end, followed by `#newest`. @type {(CallGroup | RetriedBatch)[]} */
   #oldest = [];
-  /** @type {CallGroup[]} */
+  /** @type {(CallGroup | RetriedBatch)[]} */
   #newest = [];
-  /** @type {import("./shared-request.js").Producer[]} */
-  #idleProducers = [];
   #inFlight = 0;
-  /** The latest request, until it has a response. @type {{ pacedUntil: number } | undefined} */
+  /** The latest request, until it has ended. @type {{ pacedUntil: number } | undefined} */
   #latest;
   /** @type {ReturnType<typeof setTimeout> | undefined} */
   #pacingTimer;
   #isFlushQueued = false;
   #succeededAt = 0;
-  #outageUntil = 0;
-  #unsupportedUntil = 0;
 
-  /** @param {import("../broker-pool.js").Brokers} brokers @param {number} timeout */
-  constructor(brokers, timeout) {
+  /** @param {import("../broker-pool.js").Brokers} brokers @param {number} timeout @param {ClusterState} cluster */
+  constructor(brokers, timeout, cluster) {
     this.#brokers = brokers;
     this.#timeout = timeout;
+    this.#cluster = cluster;
   }
 
   /** @param {CallGroup} group */
   add(group) {
     group.queuedAt = Date.now();
-    if (group.queuedAt >= this.#unsupportedUntil) {
-      this.#newest.push(group);
-      this.#scheduleFlush(group.isOpen ? group : undefined);
-    } else if (this.#prepare(group)) void sendSeparately(this.#brokers, group);
+    if (!group.needsSeparateRequests && group.queuedAt >= this.#cluster.unsupportedUntil) this.#push(group);
+    else group.first.runInContext(() => this.#prepareGroup(group) && sendSeparately(this.#brokers, group));
   }
 
-  /** @param {CallGroup} group */
-  onReturned(group) {
-    const now = Date.now();
-    if (group.hasSucceeded) this.#succeededAt = now;
-    if (!dropExpiredCalls(group, now + group.backoffMs + MIN_RETRY_ATTEMPT_MS)) return;
-    if (group.backoffMs > 0) setTimeout(() => this.add(group), group.backoffMs);
+  /** @param {ProduceCall} call */
+  release(call, isWritten = false) {
+    const { producer, group } = /** @type {Sending} */ (call.sending);
+    call.sending = undefined;
+    producer.callCount -= 1;
+    if (producer.callCount === 0 && producer.isUsable && producer.sequence < MAX_SEQUENCE)
+      this.#cluster.idleProducers.push({ ...producer, sequence: producer.sequence + 1 });
+    if (isWritten) [group.hasSucceeded, this.#succeededAt] = [true, Date.now()];
+    group.sentCount -= 1;
+    if (group.sentCount > 0) return;
+    if (group.calls.every(({ isSettled }) => isSettled)) group.onFinished?.();
     else this.add(group);
   }
 
-  onRejected() {
-    this.#outageUntil = Date.now() + OUTAGE_MS;
+  /** @param {ProduceCall[]} calls @param {AltairError} error @param {number} retryAfterMs */
+  retryLater(calls, error, retryAfterMs) {
+    for (const call of calls) call.rejections += 1;
+    const rejections = calls[0]?.rejections ?? 0;
+    if (rejections === REJECTIONS_PER_BROKER && error.status >= 500) this.#brokers.tryAnotherBroker();
+    const backoffMs = Math.max(retryAfterMs, Math.min(12 * 2 ** rejections, 1000) * (0.5 + Math.random() / 2));
+    const batch = { calls, chars: calls.reduce((sum, call) => sum + call.chars, 0) };
+    if (this.#prepareRetry(batch, Date.now() + backoffMs)) setTimeout(() => this.#push(batch), backoffMs);
   }
 
-  /** @param {CallGroup[]} groups @param {import("../error.js").AltairError} error */
-  onRefused(groups, error) {
-    if (![400, 413].includes(error.status)) this.#unsupportedUntil = Date.now() + UNSUPPORTED_MS;
-    for (const group of groups) if (this.#prepare(group)) void sendSeparately(this.#brokers, group);
+  /** @param {ProduceCall[]} calls @param {AltairError} error */
+  fallBackToSeparateRequests(calls, error) {
+    if (![400, 413].includes(error.status)) this.#cluster.unsupportedUntil = Date.now() + UNSUPPORTED_MS;
+    for (const call of calls) {
+      if (call.sending) call.sending.group.needsSeparateRequests = true;
+      this.release(call);
+    }
   }
 
-  /** @param {CallGroup} [caller] The group in whose asynchronous context this runs. */
-  #scheduleFlush(caller) {
+  /** @param {CallGroup | RetriedBatch} item */
+  #push(item) {
+    this.#newest.push(item);
+    this.#scheduleFlush();
+  }
+
+  #scheduleFlush() {
     if (this.#isFlushQueued || this.#pacingTimer || this.#oldest.length + this.#newest.length === 0) return;
     const flush = () => {
+      const calls = this.#takeCalls();
       [this.#isFlushQueued, this.#pacingTimer] = [false, undefined];
-      this.#flush(caller);
+      if (calls.length > 0) this.#send(calls);
       this.#scheduleFlush();
     };
     const waitMs = this.#latest ? this.#latest.pacedUntil - performance.now() : 0;
@@ -82,73 +103,78 @@ export class SendQueue {
     else this.#pacingTimer = setTimeout(flush, Math.ceil(waitMs));
   }
 
-  /** @param {CallGroup | undefined} caller */
-  #flush(caller) {
-    const groups = this.#takeGroups();
-    if (groups.length === 0) return;
-    const producer = this.#idleProducers.pop() ?? { id: randomId(), sequence: 0, isUsable: true };
-    const options = {
-      inheritsTrace: groups.length === 1 && groups[0] === caller && caller?.calls.length === 1,
-      returnsRejectedCalls: Date.now() < this.#outageUntil,
-    };
+  /** @param {ProduceCall[]} calls */
+  #send(calls) {
     this.#inFlight += 1;
     const latest = { pacedUntil: performance.now() + this.#inFlight * PACING_MS };
     this.#latest = latest;
-    const onResponse = () => {
+    if (calls.some((call) => call.rejections > 0)) this.#brokers.metrics.retries += 1;
+    calls[0]?.runInContext(async () => {
+      await new SharedRequest(this.#brokers, this, calls).run();
       this.#inFlight -= 1;
       if (this.#latest !== latest) return;
       clearTimeout(this.#pacingTimer);
       [this.#latest, this.#pacingTimer] = [undefined, undefined];
       this.#scheduleFlush();
-    };
-    void new SharedRequest(this.#brokers, this, producer, groups, options).run(onResponse).then(() => {
-      producer.sequence += 1;
-      if (producer.isUsable && producer.sequence <= MAX_SEQUENCE) this.#idleProducers.push(producer);
     });
   }
 
-  /** Removes the oldest groups that fit into one request. */
-  #takeGroups() {
-    const groups = [];
-    for (let [count, chars] = [0, 0]; ; ) {
+  /** Removes the oldest calls that fit into one request, and gives the new ones a producer. */
+  #takeCalls() {
+    /** @type {ProduceCall[]} */
+    const calls = [];
+    /** @type {Producer | undefined} */
+    let producer;
+    for (let chars = 0; ; ) {
       if (this.#oldest.length === 0) [this.#oldest, this.#newest] = [this.#newest.reverse(), []];
-      const group = this.#oldest.at(-1);
-      if (!group) return groups;
-      const isFull = count + group.calls.length > MAX_REQUEST_MESSAGES || chars + group.chars > MAX_REQUEST_CHARS;
-      if (isFull && count > 0) return groups;
+      const item = this.#oldest.at(-1);
+      if (!item) return calls;
+      const isFull = calls.length + item.calls.length > MAX_REQUEST_MESSAGES || chars + item.chars > MAX_REQUEST_CHARS;
+      if (isFull && calls.length > 0) return calls;
       this.#oldest.pop();
-      if (!this.#prepare(group)) continue;
-      groups.push(group);
-      count += group.calls.length;
-      chars += group.chars;
+      if (item instanceof CallGroup) {
+        if (!this.#prepareGroup(item)) continue;
+        producer ??= this.#cluster.idleProducers.pop() ?? { id: randomId(), sequence: 0, callCount: 0, isUsable: true };
+        item.sentCount = item.calls.length;
+        producer.callCount += item.calls.length;
+        for (const call of item.calls) call.sending = { producer, group: item };
+      } else if (!this.#prepareRetry(item, Date.now())) continue;
+      calls.push(...item.calls);
+      chars += item.chars;
     }
   }
 
   /**
    * Closes a group and sets the deadlines of its calls. Time behind writes that succeed does not count against the
-   * timeout. Returns false if no call remains.
+   * timeout. Finishes the group and returns false if no call remains.
    * @param {CallGroup} group
    */
-  #prepare(group) {
+  #prepareGroup(group) {
     group.isOpen = false;
-    const progressMs = Math.max(0, this.#succeededAt - group.queuedAt);
-    const now = Date.now();
-    for (const call of group.calls)
+    const [now, progressMs] = [Date.now(), Math.max(0, this.#succeededAt - group.queuedAt)];
+    for (const call of group.calls) {
       call.deadline ||= Math.min(now, Math.max(call.calledAt, group.unblockedAt) + progressMs) + this.#timeout;
-    return dropExpiredCalls(group, now);
+      if (call.deadline <= now) call.reject(timedOutBeforeSendError());
+    }
+    group.calls = group.calls.filter((call) => !call.isSettled);
+    if (group.calls.length === 0) group.onFinished?.();
+    return group.calls.length > 0;
   }
-}
 
-/**
- * Keeps the calls that can still be sent at a time. Finishes the group and returns false if there are none.
- * @param {CallGroup} group
- * @param {number} time
- */
-function dropExpiredCalls(group, time) {
-  for (const call of group.calls)
-    if (!call.isSettled && call.deadline > 0 && call.deadline <= time)
-      call.reject(call.lastError ?? timedOutBeforeSendError());
-  group.calls = group.calls.filter((call) => !call.isSettled);
-  if (group.calls.length === 0) group.onFinished?.();
-  return group.calls.length > 0;
+  /**
+   * Ends the calls for which a retry at this time is too late. Releases the batch and returns false if none remains.
+   * @param {RetriedBatch} batch
+   * @param {number} time
+   */
+  #prepareRetry({ calls }, time) {
+    const waiting = calls.filter((call) => !call.isSettled);
+    const expired = waiting.filter((call) => call.deadline <= time + MIN_RETRY_ATTEMPT_MS);
+    if (expired.length < waiting.length) {
+      for (const call of expired) call.timeOutWhileSending();
+      return true;
+    }
+    for (const call of expired) call.fail(call.lastError);
+    for (const call of calls) this.release(call);
+    return false;
+  }
 }

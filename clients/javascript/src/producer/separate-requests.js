@@ -29,7 +29,7 @@ export function sendBatch(brokers, body, count, deadline, idempotencyKey = newId
  * @param {CallGroup} group
  */
 export async function sendSeparately(brokers, group) {
-  const { topic = null, acks } = group.options;
+  const { topic = null, acks } = group.first.options;
   const target = JSON.stringify({ topic, acks });
   const outcomes = group.calls.length > 1 ? await sendTogether(brokers, target, group.calls) : [];
   for (const [index, call] of group.calls.entries()) {

@@ -1,11 +1,20 @@
-import type { AltairError } from "../error.js";
+import { AltairError } from "../error.js";
 export type CallOptions = {
     topic: string;
     acks: string | undefined;
     idempotencyKey: string | undefined;
     signal: AbortSignal | undefined;
 };
-/** @import { AltairError } from "../error.js" */
+export type Producer = {
+    id: string;
+    sequence: number;
+    callCount: number;
+    isUsable: boolean;
+};
+export type Sending = {
+    producer: Producer;
+    group: CallGroup;
+};
 /**
  * @typedef {object} CallOptions
  * @property {string} topic
@@ -13,12 +22,16 @@ export type CallOptions = {
  * @property {string | undefined} idempotencyKey
  * @property {AbortSignal | undefined} signal
  */
+/** @typedef {{ id: string, sequence: number, callCount: number, isUsable: boolean }} Producer */
+/** @typedef {{ producer: Producer, group: CallGroup }} Sending */
 /** The limits of one request, unless it has a single larger message. Proxies commonly accept 1 MiB. */
 export declare const MAX_REQUEST_CHARS: number;
 export declare const MAX_REQUEST_MESSAGES = 1000;
 export declare class ProduceCall {
     #private;
     options: CallOptions;
+    token: string;
+    partition: any;
     messageJson: string;
     optionsJson: string;
     chars: number;
@@ -30,45 +43,54 @@ export declare class ProduceCall {
     hasUnknownAttempt: boolean;
     /** @type {AltairError | undefined} */
     lastError: AltairError | undefined;
+    /** How often the broker has rejected the message for now. */
+    rejections: number;
+    /** Set from the first attempt until no request will send the message under that identity. @type {Sending | undefined} */
+    sending: Sending | undefined;
     trace: Record<string, string> | undefined;
+    runInContext: (task: () => void) => void;
     /** @type {Promise<any>} */
     result: Promise<any>;
-    /** @param {Record<string, any>} message In the format of the REST API. @param {CallOptions} options */
-    constructor(message: Record<string, any>, options: CallOptions);
+    /**
+     * @param {Record<string, any>} message In the format of the REST API.
+     * @param {CallOptions} options
+     * @param {string} token What the token source returns for this caller, if there is one.
+     */
+    constructor(message: Record<string, any>, options: CallOptions, token: string);
     /** @param {unknown} receipt */
     resolve(receipt: unknown): void;
     /** @param {unknown} error */
     reject(error: unknown): void;
+    /** Like `reject`, but allows for earlier attempts. @param {unknown} error */
+    fail(error: unknown): void;
+    /** Rejects a call whose message is still being sent with those of others. */
+    timeOutWhileSending(): void;
 }
 /** Consecutive calls for one partition. They are always in the same request, where the broker keeps their order. */
 export declare class CallGroup {
     calls: ProduceCall[];
     chars: number;
-    options: CallOptions;
-    partition: unknown;
+    first: ProduceCall;
     /** False once the group has been sent. */
     isOpen: boolean;
     /** When the writes that the group has waited for last succeeded, or 0. */
     unblockedAt: number;
     queuedAt: number;
-    /** The number of calls that are in a request. */
+    /** The number of calls that are in a request, or wait for a retry. */
     sentCount: number;
-    /** How often the broker has rejected the group, and the least time before its next attempt. */
-    rejections: number;
-    backoffMs: number;
+    needsSeparateRequests: boolean;
     hasSucceeded: boolean;
     /** The group's share of the client's memory limit. */
     reservedChars: number;
     /** @type {(() => void) | undefined} */
     onFinished: (() => void) | undefined;
-    /** @param {ProduceCall} first @param {unknown} partition The explicit partition of all calls, if any. */
-    constructor(first: ProduceCall, partition: unknown);
+    /** @param {ProduceCall} first */
+    constructor(first: ProduceCall);
     /**
      * Returns false if the call cannot join. The broker does not order messages that have idempotency keys.
      * @param {ProduceCall} call
-     * @param {unknown} partition
      */
-    tryAdd(call: ProduceCall, partition: unknown): boolean;
+    tryAdd(call: ProduceCall): boolean;
 }
 /** Combines two JSON objects that are not empty. @param {string} first @param {string} second */
 export declare function mergeJson(first: string, second: string): string;

@@ -1,45 +1,18 @@
 import { AltairError } from "../error.js";
 import type { Brokers } from "../broker-pool.js";
-import type { CallGroup, ProduceCall } from "./produce-call.js";
-export type Producer = {
-    id: string;
-    sequence: number;
-    isUsable: boolean;
-};
-export type SentCall = {
-    call: ProduceCall;
-    group: CallGroup;
-};
+import type { ProduceCall } from "./produce-call.js";
 export type RequestOwner = {
     /**
-     * No call of the group is in the request any more.
+     * The call has ended, or can be sent as a new one.
      */
-    onReturned: (group: CallGroup) => void;
-    /**
-     * The broker has rejected a call for now.
-     */
-    onRejected: () => void;
-    /**
-     * The calls need separate requests.
-     */
-    onRefused: (groups: CallGroup[], error: AltairError) => void;
+    release: (call: ProduceCall, isWritten?: boolean) => void;
+    retryLater: (calls: ProduceCall[], error: AltairError, retryAfterMs: number) => void;
+    fallBackToSeparateRequests: (calls: ProduceCall[], error: AltairError) => void;
 };
 export declare class SharedRequest {
     #private;
-    /**
-     * @param {Brokers} brokers
-     * @param {RequestOwner} owner
-     * @param {Producer} producer
-     * @param {CallGroup[]} groups
-     * @param {{ inheritsTrace: boolean, returnsRejectedCalls: boolean }} options
-     */
-    constructor(brokers: Brokers, owner: RequestOwner, producer: Producer, groups: CallGroup[], options: {
-        inheritsTrace: boolean;
-        returnsRejectedCalls: boolean;
-    });
-    /**
-     * Resolves when every group has been returned to the owner. Never rejects.
-     * @param {() => void} onResponse Called after the first complete response, or when there will be none.
-     */
-    run(onResponse: () => void): Promise<void>;
+    /** @param {Brokers} brokers @param {RequestOwner} owner @param {ProduceCall[]} calls */
+    constructor(brokers: Brokers, owner: RequestOwner, calls: ProduceCall[]);
+    /** Never rejects. */
+    run(): Promise<void>;
 }

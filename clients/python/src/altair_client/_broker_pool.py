@@ -37,7 +37,7 @@ class ClientOptions(TypedDict, total=False):
     user: str | None
     password: str | None
     token: str | Callable[[], str] | None
-    """A function is called on another thread before each request, so it should cache its token."""
+    """A function runs on another thread for each request and `produce` call, so it should cache its token."""
     tls: ssl.SSLContext | None
     """For https addresses. Default: the system's certificate authorities."""
     proxy: str | None
@@ -96,6 +96,7 @@ class BrokerPool:
         # Error messages include these URLs, so they must not contain credentials.
         self.urls = [f"{url.scheme}://{url.netloc.rpartition('@')[2]}{url.path.rstrip('/')}" for url in urls]
         self._token = options.get("token")
+        self.has_token_function = callable(self._token)
         self._auth_headers = _build_auth_headers(options, urls)
         self.timeout = to_seconds(options.get("timeout", 30))
         if not self.timeout:

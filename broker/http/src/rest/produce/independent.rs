@@ -5,7 +5,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::{IndependentOutcome, IndependentProduceRequest, IndependentRecord, UnencodedRecord};
+use api::{
+    IndependentOutcome, IndependentProduceRequest, IndependentRecord, ProduceReceipt, ProducerSequence,
+    UnencodedRecord,
+};
 use bytes::Bytes;
 use futures::future::{BoxFuture, Fuse, FusedFuture as _, join_all};
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
@@ -19,7 +22,7 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::PartitionIndex;
 
-use super::record_writer::ProduceRecordResult;
+use super::record_writer::{ProduceRecordResult, stored_timestamp};
 use super::request_body::IndependentRecordBody;
 use crate::problem_json::{HttpProblem, ProblemDocument};
 use crate::response::{HttpResponse, NDJSON, full_response, streaming_response};
@@ -36,10 +39,9 @@ const RESULT_LINGER: Duration = Duration::from_millis(2);
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct IndependentRecordsBody {
-    /// A random name of 1 to 255 visible characters, which the client uses for one request at a time.
+    /// A random name of 1 to 255 visible characters. Use it again only when you no longer retry a record of this request.
     producer_id: String,
-    /// Must increase with each request of the producer. A retry repeats it, with all records that have no final
-    /// result yet.
+    /// Must increase with each use of the `producer_id`.
     #[schemars(range(max = 2_147_483_647))]
     sequence: u32,
     /// True if an earlier attempt may have written records.
@@ -78,9 +80,6 @@ struct WrittenRecord {
     index: usize,
     /// Where the record is stored.
     receipt: ProduceRecordResult,
-    /// True if no other record shares its batch.
-    #[serde(skip)]
-    is_alone: bool,
 }
 
 /// Records that have failed for the same reason.
@@ -127,6 +126,7 @@ pub(super) async fn produce(mut req: RestRequest) -> Result<HttpResponse, HttpPr
 fn parse_record(
     index: usize,
     json: &RawValue,
+    request: &ProducerSequence,
 ) -> Result<(IndependentRecord, (UnencodedRecord, RecordSchemas)), HttpProblem> {
     // The second parser explains errors, but is much slower.
     let mut body: IndependentRecordBody =
@@ -134,6 +134,10 @@ fn parse_record(
     let parent = body.traceparent.take().and_then(|text| text.parse().ok());
     let destination = IndependentRecord {
         index,
+        first_request: ProducerSequence {
+            producer_id: body.producer_id.take().map_or_else(|| request.producer_id.clone(), Arc::from),
+            sequence: body.sequence.unwrap_or(request.sequence),
+        },
         topic: std::mem::take(&mut body.topic),
         partition: body.partition.map(PartitionIndex),
         record: Ok(UnencodedRecord::default()),
@@ -143,15 +147,29 @@ fn parse_record(
     Ok((destination, body.into_record("")?))
 }
 
+/// Replaces the broker's timestamps in the outcome of a duplicate with those of the stored batch.
+async fn restore_timestamps(request: &RestRequest, sent_ms: &[i64], outcome: &mut IndependentOutcome) {
+    let IndependentOutcome::Written { batch, .. } = outcome else { return };
+    let Ok(ProduceReceipt { duplicate: true, base_offset: Some(offset), .. }) = batch.result else { return };
+    let stored = stored_timestamp(&request.api, &request.context, &batch.topic, batch.partition.0, offset);
+    let Some(first_ms) = Box::pin(stored).await else { return };
+    if batch.append_ms.is_some() || batch.record_indexes.len() == 1 {
+        batch.append_ms = Some(first_ms);
+    } else if sent_ms[batch.record_indexes[0]] == 0 {
+        batch.received_ms = first_ms;
+    }
+}
+
 impl ResultLines {
     async fn start(request: Arc<RestRequest>, body: IndependentRecordsBody) -> Self {
         let IndependentRecordsBody { producer_id, sequence, retry: is_retry, inherit_trace, messages } = body;
+        let producer = ProducerSequence { producer_id: producer_id.into(), sequence };
         // There is room for an outcome per record.
         let (sender, outcomes) = mpsc::channel(messages.len());
         let report = move |outcome| drop(sender.try_send(outcome));
         let (mut timestamps, mut parsed, mut unparsed) = (vec![0; messages.len()], Vec::new(), Vec::new());
         for (index, json) in messages.into_iter().enumerate() {
-            match parse_record(index, &json) {
+            match parse_record(index, &json, &producer) {
                 Ok(record) => parsed.push(record),
                 Err(problem) => unparsed.push((index, problem.error().clone())),
             }
@@ -166,7 +184,7 @@ impl ResultLines {
                 record.trace = context.trace.map(|parent| (parent, context.trace_state.clone()));
             }
         }
-        let produce = IndependentProduceRequest { producer_id, sequence, is_retry, records, unparsed };
+        let produce = IndependentProduceRequest { is_retry, records, unparsed };
         let req = request.clone();
         let writes = async move {
             req.api.produce.produce_independently(&req.context, produce, Box::new(report)).await
@@ -180,22 +198,19 @@ impl ResultLines {
 
     /// Waits for at least one outcome, or for the end of the writes.
     async fn next(&mut self) -> Result<Bytes, ApiError> {
-        let mut results = IndependentResults::default();
+        let (mut outcomes, mut results) = (Vec::new(), IndependentResults::default());
         tokio::select! {
             biased;
             finished = &mut self.writes => finished?,
             Some(first) = self.outcomes.recv() => {
                 timeout(RESULT_LINGER, &mut self.writes).await.unwrap_or(Ok(()))?;
-                self.add(&mut results, first)?;
+                outcomes.push(first);
             }
         }
-        while let Ok(outcome) = self.outcomes.try_recv() {
-            self.add(&mut results, outcome)?;
-        }
-        let RestRequest { api, context, .. } = &*self.request;
-        let duplicates =
-            results.written.iter_mut().filter(|written| written.receipt.duplicate && written.is_alone);
-        join_all(duplicates.map(|written| written.receipt.restore_timestamp(api, context))).await;
+        outcomes.extend(std::iter::from_fn(|| self.outcomes.try_recv().ok()));
+        let (request, timestamps) = (&self.request, &self.timestamps);
+        join_all(outcomes.iter_mut().map(|outcome| restore_timestamps(request, timestamps, outcome))).await;
+        outcomes.into_iter().try_for_each(|outcome| self.add(&mut results, outcome))?;
         let mut line = serde_json::to_vec(&results).map_err(|error| {
             ApiError::new(ErrorCode::Internal, "failed to serialize the results").reason(error.to_string())
         })?;
@@ -213,11 +228,7 @@ impl ResultLines {
                         number,
                         self.timestamps[index],
                     )?;
-                    results.written.push(WrittenRecord {
-                        index,
-                        receipt,
-                        is_alone: batch.record_indexes.len() == 1,
-                    });
+                    results.written.push(WrittenRecord { index, receipt });
                 }
                 results.deferred.extend(deferred);
             }

@@ -131,7 +131,7 @@ pub(crate) async fn write_records(
     Ok(results)
 }
 
-/// Returns the timestamp of a record that is alone in its batch, or `None` if the record no longer exists.
+/// Returns the timestamp of the first record of a batch, or `None` if the record no longer exists.
 pub(in crate::rest) async fn stored_timestamp(
     api: &Api,
     context: &RequestContext,

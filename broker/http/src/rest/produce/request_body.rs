@@ -126,6 +126,11 @@ message! {
         /// Like the `Idempotency-Key` header of a request with only this record. The record is then not ordered with
         /// the others in the request.
         idempotency_key: Option<String>,
+        /// For a retry, the `producer_id` of the record's first request, if it differs from that of this one.
+        producer_id: Option<String>,
+        /// For a retry, the `sequence` of the record's first request, if it differs from that of this one.
+        #[schemars(range(max = 2_147_483_647))]
+        sequence: Option<u32>,
         /// Like the `traceparent` header of a request with only this record.
         traceparent: Option<String>,
         /// Like the `tracestate` header of a request with only this record.

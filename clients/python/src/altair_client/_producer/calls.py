@@ -1,20 +1,38 @@
 """A call of `produce`, and a group of calls that must stay together."""
 
 import asyncio
+import secrets
 import sys
 from collections.abc import Callable
+from contextvars import copy_context
+from dataclasses import dataclass, field
 from time import monotonic
 
 from .._encoding import Json, encode_json
 from .._errors import AltairError
 from .._record import Acks, Record
+from .._retries import after_unknown_attempt
 
 # The limits of one request, unless it has a single larger record. Proxies commonly accept 1 MiB.
 MAX_REQUEST_BYTES = 256 << 10
 MAX_REQUEST_RECORDS = 1000
 
 
+@dataclass
+class Producer:
+    """Identifies the first request of some calls. It is used again when none of them will be retried."""
+
+    id: str = field(default_factory=lambda: secrets.token_hex(16))
+    sequence: int = 0
+    call_count: int = 0
+    is_usable: bool = True
+
+
 class ProduceCall:
+    # Both are set from the first attempt until the call is released.
+    producer: Producer
+    group: "CallGroup"
+
     def __init__(self, topic: str, record: Record, acks: Acks, idempotency_key: str | None) -> None:
         self.fields = b'"topic":%b,"acks":%b,%b' % (encode_json(topic), encode_json(acks), record._json[1:-1])
         self.headers = _current_trace()
@@ -31,6 +49,9 @@ class ProduceCall:
         self.called_at = monotonic()
         self.deadline = 0.0
         """Set when the call leaves the queue for the first time."""
+        self.context = copy_context()
+        """What a token function or a tracer sees when a request is made for this call."""
+        self.rejections = 0
         self.has_unknown_attempt = False
         self.last_error: AltairError | None = None
 
@@ -41,6 +62,25 @@ class ProduceCall:
     def reject(self, error: BaseException) -> None:
         if not self.result.done():
             self.result.set_exception(_copy(error) if isinstance(error, AltairError) else error)
+
+    def fail(self, error: BaseException) -> None:
+        """Reject the call, and allow for its earlier attempts."""
+        if self.has_unknown_attempt and isinstance(error, AltairError):
+            error = after_unknown_attempt(error)
+        self.reject(error)
+
+    def time_out_while_sending(self) -> None:
+        """Reject a call whose record is still being sent with those of others."""
+        detail = "the call timed out, and the record may or may not have been written"
+        reason = self.last_error.message if self.last_error else ""
+        self.reject(AltairError({"code": "ALT-3006", "detail": detail, "reason": reason, "retriable": True}))
+
+    def has_context_of(self, other: "ProduceCall") -> bool:
+        """Compare identities, because the application's values can have any `__eq__`."""
+        own, others = (
+            {variable: id(value) for variable, value in call.context.items()} for call in (self, other)
+        )
+        return own == others
 
 
 class CallGroup:
@@ -56,9 +96,8 @@ class CallGroup:
         """When the writes that the group has waited for last succeeded."""
         self.queued_at = 0.0
         self.sent_count = 0
-        """The number of calls that are in a request."""
-        self.rejections = 0
-        self.backoff = 0.0
+        """The number of calls that are in a request, or wait for a retry."""
+        self.needs_separate_requests = False
         self.has_succeeded = False
         self.on_finished = on_finished
 

@@ -5,14 +5,14 @@ import os
 from collections.abc import Callable, Iterable
 from functools import partial
 from time import monotonic
+from weakref import WeakValueDictionary
 
 from .._broker_pool import BrokerPool, Request
 from .._encoding import Json
 from .._errors import AltairError
 from .._retries import RetryingCall, new_idempotency_key
 from .calls import CallGroup, ProduceCall
-from .send_queue import SendQueue
-from .shared_request import Producer
+from .send_queue import ProcessState, SendQueue
 
 # The limit on the JSON of all unfinished `produce` calls, and the least that one call counts.
 _MAX_PENDING_BYTES = 512 << 20
@@ -35,8 +35,9 @@ class _Turn:
 class OrderedWriter:
     """The writer of one event loop."""
 
-    def __init__(self, pool: BrokerPool, idle_producers: list[Producer]) -> None:
-        self._pool, self._queue = pool, SendQueue(pool, idle_producers)
+    def __init__(self, pool: BrokerPool, process: ProcessState) -> None:
+        self._pool, self._process, self._queue = pool, process, SendQueue(pool, process)
+        self._queues_by_token: WeakValueDictionary[str, SendQueue] = WeakValueDictionary()
         self._loop = asyncio.get_running_loop()
         self._last_turns: dict[object, _Turn] = {}
         self._pending_bytes = 0
@@ -86,7 +87,10 @@ class OrderedWriter:
     def _join_group(self, call: ProduceCall, keys: list[object]) -> CallGroup | None:
         """Add a call to the group before it, unless it must also wait for another write."""
         turns = {self._last_turns[key] for key in keys if key in self._last_turns}
-        if len(turns) != 1 or not (group := (turn := turns.pop()).group) or not group.try_add(call):
+        if len(turns) != 1 or not (group := (turn := turns.pop()).group) or not group.is_open:
+            return None
+        has_same_token = not self._pool.has_token_function or call.has_context_of(group.calls[0])
+        if not (has_same_token and group.try_add(call)):
             return None
         for key in keys:
             if key not in self._last_turns:
@@ -102,12 +106,28 @@ class OrderedWriter:
         if turn and turn.blockers:
             turn.on_unblocked = partial(self._unblock_group, turn, group)
         else:
-            self._queue.add(group, is_in_caller=True)
+            self._enqueue(group)
         return group
 
     def _unblock_group(self, turn: _Turn, group: CallGroup) -> None:
         group.unblocked_at = turn.succeeded_at
-        self._queue.add(group)
+        self._enqueue(group)
+
+    def _enqueue(self, group: CallGroup) -> None:
+        """Share requests only among calls with one token, because a function can choose a user for each."""
+        if self._pool.has_token_function:
+            self._process.spawn(
+                group.calls[0], self._pool.get_auth_headers(), partial(self._enqueue_by_token, group)
+            )
+        else:
+            self._queue.add(group)
+
+    def _enqueue_by_token(self, group: CallGroup, headers: asyncio.Task[dict[str, str]]) -> None:
+        # Without a token, the group gets a queue of its own, whose request retries the function.
+        queue = SendQueue(self._pool, self._process)
+        if not headers.cancelled() and not headers.exception():
+            queue = self._queues_by_token.setdefault(headers.result()["authorization"], queue)
+        queue.add(group)
 
     def _end_group(self, turn: _Turn | None, group: CallGroup) -> None:
         self._pending_bytes -= group.reserved_bytes
@@ -142,7 +162,7 @@ class WriterCache:
     def __init__(self, pool: BrokerPool) -> None:
         self._pool = pool
         self._writers: dict[tuple[int, asyncio.AbstractEventLoop], OrderedWriter] = {}
-        self._idle_producers: dict[int, list[Producer]] = {}
+        self._processes: dict[int, ProcessState] = {}
         """By process ID. A forked child must not continue the sequence numbers of its parent."""
 
     def get(self) -> OrderedWriter:
@@ -150,7 +170,9 @@ class WriterCache:
         if key not in self._writers:
             for closed in [other for other in list(self._writers) if other[1].is_closed()]:
                 self._writers.pop(closed, None)
-            self._writers[key] = OrderedWriter(self._pool, self._idle_producers.setdefault(process, []))
+            self._writers[key] = OrderedWriter(
+                self._pool, self._processes.setdefault(process, ProcessState())
+            )
         return self._writers[key]
 
 

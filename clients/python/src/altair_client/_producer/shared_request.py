@@ -1,9 +1,6 @@
-"""One request that several calls share, with its retries. docs/http.md describes the protocol."""
+"""One request that several calls share. docs/http.md describes the protocol."""
 
 import asyncio
-import secrets
-from collections.abc import Callable
-from dataclasses import dataclass, field
 from time import monotonic
 from typing import Protocol
 
@@ -11,31 +8,21 @@ from .._broker_pool import BrokerPool, Request
 from .._encoding import Json
 from .._errors import AltairError
 from .._responses import is_result_line
-from .._retries import MIN_ATTEMPT_TIME, RetryingCall, after_unknown_attempt, backoff
-from .calls import CallGroup, ProduceCall
+from .._retries import MIN_ATTEMPT_TIME, RetryingCall
+from .calls import ProduceCall, Producer
 
-# After this many rejections, which take about 3 s, the broker may be at fault rather than the partition.
-_REJECTIONS_PER_BROKER = 8
 _SEQUENCE_REUSED = "ALT-3011"
 _JSON_BOOLEANS = (b"false", b"true")
 
 
-@dataclass
-class Producer:
-    id: str = field(default_factory=lambda: secrets.token_hex(16))
-    sequence: int = 0
-    is_usable: bool = True
-
-
 class RequestOwner(Protocol):
-    def on_returned(self, group: CallGroup) -> None:
-        """Take back a group whose calls have all left the request."""
+    """Gets each call back exactly once."""
 
-    def on_rejected(self) -> None:
-        """Note that the broker has rejected a call for now."""
+    def release(self, call: ProduceCall, *, is_written: bool = False) -> None:
+        """Take back a call that has ended, or can be sent as a new one."""
 
-    def on_refused(self, groups: list[CallGroup], error: AltairError) -> None:
-        """Take back groups that need separate requests."""
+    def retry_later(self, calls: list[ProduceCall], error: AltairError) -> None: ...
+    def fall_back_to_separate_requests(self, calls: list[ProduceCall], error: AltairError) -> None: ...
 
 
 class _AbandonedError(Exception):
@@ -43,74 +30,60 @@ class _AbandonedError(Exception):
 
 
 class SharedRequest:
-    def __init__(
-        self, pool: BrokerPool, owner: RequestOwner, producer: Producer, groups: list[CallGroup]
-    ) -> None:
-        self._pool, self._owner, self.producer = pool, owner, producer
-        self.inherits_trace = False
-        self.returns_rejected_calls = False
-        self._pending = {call: group for group in groups for call in group.calls}
-        """The calls that the next attempt would send, in order."""
-        self._awaited: dict[int, ProduceCall] = {}
-        """By their index in the current attempt, the calls that have no result yet."""
-        self._deadline = max(call.deadline for call in self._pending)
-        self._backoff = 0.0
-        self._has_failures = False
-        for group in groups:
-            group.sent_count, group.backoff = len(group.calls), 0
+    """A request that is repeated until the broker has responded to each call."""
 
-    async def run(self, on_response: Callable[[], None]) -> None:
-        """Return every group to the owner. Call `on_response` when the first response ends or cannot."""
+    def __init__(self, pool: BrokerPool, owner: RequestOwner, calls: list[ProduceCall]) -> None:
+        self._pool, self._owner = pool, owner
+        self._awaited = dict(enumerate(calls))
+        """By their index in the current attempt, the calls that have no result yet."""
+        self._inherits_trace = len(calls) == 1
+        """The request runs in the context of its first call, whose trace must not extend to others."""
+        self._has_failures = False
+
+    async def run(self) -> None:
+        deadline = max(call.deadline for call in self._awaited.values())
         timers = [
-            asyncio.get_running_loop().call_later(call.deadline - monotonic(), _time_out, call)
-            for call in self._pending
-            if call.deadline + MIN_ATTEMPT_TIME < self._deadline
+            asyncio.get_running_loop().call_later(call.deadline - monotonic(), call.time_out_while_sending)
+            for call in self._awaited.values()
+            if call.deadline + MIN_ATTEMPT_TIME < deadline
         ]
         try:
-            await self._send_until_deadline(on_response)
+            await RetryingCall(
+                self._pool, Request("POST", "/messages/independent", stream=self), deadline
+            ).run()
         except Exception as error:
-            if isinstance(error, AltairError) and self._can_send_separately(error):
-                self._owner.on_refused(list(dict.fromkeys(self._pending.values())), error)
-                self._pending.clear()
-            for call in list(self._pending):
-                self._fail(call, error)
+            remaining = self._take(list(self._awaited))
+            if isinstance(error, AltairError) and _can_send_separately(remaining, error):
+                self._owner.fall_back_to_separate_requests(remaining, error)
+            else:
+                self._fail(remaining, error)
         finally:
             for timer in timers:
                 timer.cancel()
 
     def cancel_calls(self) -> None:
         """End the calls that remain if the request's task was cancelled."""
-        for call in list(self._pending):
+        for call in self._take(list(self._awaited)):
             call.result.cancel()
-            self._remove(call)
-
-    async def _send_until_deadline(self, on_response: Callable[[], None]) -> None:
-        request = Request("POST", "/messages/independent", stream=self)
-        try:
-            await RetryingCall(self._pool, request, self._deadline).run()
-        finally:
-            on_response()
-        while self._pending and monotonic() + self._backoff < self._deadline - MIN_ATTEMPT_TIME:
-            await asyncio.sleep(self._backoff)
-            self._pool.metrics.retries += 1
-            await RetryingCall(self._pool, request, self._deadline).run()
-        for call in list(self._pending):
-            assert call.last_error
-            self._fail(call, call.last_error)
+            self._owner.release(call)
 
     def next_body(self) -> bytes:
-        """Keep an abandoned call that may be stored, or the broker would not recognize its batch."""
-        for call in [call for call in self._pending if call.result.done() and not call.has_unknown_attempt]:
-            self._remove(call)
-        if all(call.result.done() for call in self._pending):
+        """Keep an abandoned call, or the broker would not recognize its batch."""
+        calls = list(self._awaited.values())
+        if all(call.result.done() for call in calls):
             raise _AbandonedError
-        self._awaited, self._backoff, self._has_failures = dict(enumerate(self._pending)), 0, False
-        return b'{"producer_id":"%b","sequence":%d,"retry":%b,"inherit_trace":%b,"messages":[{%b}]}' % (
-            self.producer.id.encode(),
-            self.producer.sequence,
-            _JSON_BOOLEANS[any(call.has_unknown_attempt for call in self._pending)],
-            _JSON_BOOLEANS[self.inherits_trace],
-            b"},{".join([call.fields + call.extra_fields for call in self._pending]),
+        self._awaited, common = dict(enumerate(calls)), calls[-1].producer
+        records = [
+            (b"" if call.producer is common else _encode_producer(call.producer))
+            + call.fields
+            + call.extra_fields
+            for call in calls
+        ]
+        return b'{%b"retry":%b,"inherit_trace":%b,"messages":[{%b}]}' % (
+            _encode_producer(common),
+            _JSON_BOOLEANS[any(call.has_unknown_attempt for call in calls)],
+            _JSON_BOOLEANS[self._inherits_trace],
+            b"},{".join(records),
         )
 
     def on_line(self, line: Json) -> None:
@@ -119,75 +92,58 @@ class SharedRequest:
         for written in line["written"]:
             if call := self._awaited.pop(written["index"], None):
                 call.resolve(written["receipt"])
-                self._pending[call].has_succeeded = True
-                self._remove(call)
+                self._owner.release(call, is_written=True)
         for failed in line["failed"]:
             error = AltairError(failed["error"])
             error.retry_after = failed["retry_after_ms"] / 1000
-            self._apply_failure(self._take_awaited(failed["indexes"]), error)
-        for call in self._take_awaited(line["deferred"]):
+            if calls := self._take(failed["indexes"]):
+                self._apply_failure(calls, error)
+        for call in self._take(line["deferred"]):
             # Waiting behind records that succeed does not count against the timeout.
             call.has_unknown_attempt, call.deadline, call.called_at = False, 0, monotonic()
-            self._remove(call)
+            self._owner.release(call)
 
     def is_complete(self) -> bool:
         return not self._awaited
 
     def on_failed_attempt(self, error: AltairError) -> None:
-        for call in self._awaited.values():
-            _record_failure(call, error)
+        _record_failure(list(self._awaited.values()), error)
 
-    def _take_awaited(self, indexes: list[int]) -> list[ProduceCall]:
+    def _take(self, indexes: list[int]) -> list[ProduceCall]:
         return [call for index in indexes if (call := self._awaited.pop(index, None))]
 
     def _apply_failure(self, calls: list[ProduceCall], error: AltairError) -> None:
         self._pool.metrics.request_errors += not self._has_failures
         self._has_failures = True
-        if not error.retriable:
-            for call in calls:
-                # A copy of this process, such as a restored snapshot, may use the same producer ID.
-                self.producer.is_usable &= error.code != _SEQUENCE_REUSED or call.has_idempotency_key
-                self._fail(call, error)
+        _record_failure(calls, error)
+        if error.retriable:
+            self._owner.retry_later(calls, error)
             return
-        self._owner.on_rejected()
-        for group in {self._pending[call] for call in calls}:
-            group.backoff = max(error.retry_after, backoff(group.rejections))
-            group.rejections += 1
-            self._backoff = max(self._backoff, group.backoff)
-            if group.rejections == _REJECTIONS_PER_BROKER and error.status >= 500:
-                self._pool.try_another_broker()
         for call in calls:
-            _record_failure(call, error)
-            if self.returns_rejected_calls and not call.has_unknown_attempt:
-                self._remove(call)
+            # Either an earlier attempt has formed another batch, or a copy of this process has the same ID.
+            if error.code == _SEQUENCE_REUSED and not call.has_idempotency_key:
+                call.has_unknown_attempt, call.producer.is_usable = True, False
+        self._fail(calls, error)
 
-    def _fail(self, call: ProduceCall, error: Exception) -> None:
-        if call.has_unknown_attempt and isinstance(error, AltairError):
-            error = after_unknown_attempt(error)
-        call.reject(error)
-        self._remove(call)
-
-    def _remove(self, call: ProduceCall) -> None:
-        group = self._pending.pop(call)
-        group.sent_count -= 1
-        if not group.sent_count:
-            self._owner.on_returned(group)
-
-    def _can_send_separately(self, error: AltairError) -> bool:
-        """Return whether separate requests may succeed, and cannot write a record twice."""
-        # No attempt can have succeeded in a cluster that lacks the operation.
-        if error.code and error.status in (404, 405, 501):
-            return True
-        is_refusal = error.status in (400, 403, 404, 405, 413)
-        return is_refusal and not any(call.has_unknown_attempt for call in self._pending)
+    def _fail(self, calls: list[ProduceCall], error: Exception) -> None:
+        for call in calls:
+            call.fail(error)
+            self._owner.release(call)
 
 
-def _record_failure(call: ProduceCall, error: AltairError) -> None:
-    call.last_error = error
-    call.has_unknown_attempt |= not error.definite
+def _encode_producer(producer: Producer) -> bytes:
+    return b'"producer_id":"%b","sequence":%d,' % (producer.id.encode(), producer.sequence)
 
 
-def _time_out(call: ProduceCall) -> None:
-    detail = "the call timed out, and the record may or may not have been written"
-    reason = call.last_error.message if call.last_error else ""
-    call.reject(AltairError({"code": "ALT-3006", "detail": detail, "reason": reason, "retriable": True}))
+def _can_send_separately(calls: list[ProduceCall], error: AltairError) -> bool:
+    """Return whether separate requests may succeed, and cannot write a record twice."""
+    # No attempt can have succeeded in a cluster that lacks the operation.
+    if error.code and error.status in (404, 405, 501):
+        return True
+    return error.status in (400, 403, 404, 405, 413) and not any(call.has_unknown_attempt for call in calls)
+
+
+def _record_failure(calls: list[ProduceCall], error: AltairError) -> None:
+    for call in calls:
+        call.last_error = error
+        call.has_unknown_attempt |= not error.definite
