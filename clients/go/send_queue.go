@@ -51,6 +51,8 @@ type sendQueue struct {
 	// settled holds the calls that have a result, but whose callers have not been woken yet.
 	settled          []*produceCall
 	unsupportedUntil time.Time
+	// isSupported is set once a broker has accepted a shared request.
+	isSupported bool
 }
 
 func newSendQueue(client *Client) *sendQueue {

@@ -11,6 +11,12 @@ import (
 	"time"
 )
 
+const (
+	sharedRequestPath = "/messages/independent"
+	probeBody         = `{"producer_id":"probe","sequence":0,"messages":[null]}`
+	maxUnprobedBytes  = 16 << 10
+)
+
 // resultLine is one line of the response to a shared request.
 type resultLine struct {
 	Written []struct {
@@ -33,6 +39,7 @@ type sharedRequest struct {
 	stop  context.CancelCauseFunc
 	// inheritsTrace applies a trace context that a proxy adds to the request.
 	inheritsTrace bool
+	needsProbe    bool
 	// awaited holds, by their index in the current attempt, the calls that have no result yet. The others are nil.
 	awaited      []*produceCall
 	awaitedCount int
@@ -43,17 +50,36 @@ func newSharedRequest(queue *sendQueue, calls []*produceCall) *sharedRequest {
 	r := &sharedRequest{queue: queue, awaited: calls, awaitedCount: len(calls), inheritsTrace: len(calls) == 1}
 	// The token source gets the values of a caller's context. The request ends when its last call does.
 	r.ctx, r.stop = context.WithCancelCause(context.WithoutCancel(calls[0].ctx))
+	size := 0
 	for _, call := range calls {
-		call.request, call.batch = r, nil
+		call.request, call.batch, size = r, nil, size+len(call.json)
 	}
+	r.needsProbe = !queue.isSupported && size > maxUnprobedBytes
 	return r
 }
 
 func (r *sharedRequest) send() error {
 	defer r.stop(nil)
 	header := http.Header{"Content-Type": {"application/json"}}
-	request := &call{method: http.MethodPost, path: "/messages/independent", header: header, isIdempotent: true, shared: r}
+	if r.needsProbe {
+		if err := r.probe(header); err != nil {
+			return err
+		}
+	}
+	request := &call{method: http.MethodPost, path: sharedRequestPath, header: header, isIdempotent: true, shared: r}
 	return r.queue.client.sendUntilDone(r.ctx, request)
+}
+
+// probe asks with a small request, because an older broker can reset the connection of a large one for an unknown path.
+func (r *sharedRequest) probe(header http.Header) error {
+	request := &call{method: http.MethodPost, path: sharedRequestPath, header: header, body: []byte(probeBody), isIdempotent: true}
+	err := r.queue.client.sendUntilDone(r.ctx, request)
+	var failure *Error
+	if errors.As(err, &failure) {
+		failure.Definite = true
+		r.onFailedAttempt(*failure)
+	}
+	return err
 }
 
 // settleRemaining ends the calls that have no result after send has returned err.
@@ -134,7 +160,7 @@ func (r *sharedRequest) applyLine(broker string, line *resultLine, isStreamed bo
 	defer r.queue.mutex.Unlock()
 	for _, written := range line.Written {
 		if call := r.takeAwaited(written.Index, written.Receipt.isComplete()); call != nil {
-			call.receipt = written.Receipt
+			call.receipt, r.queue.isSupported = written.Receipt, true
 			r.queue.settle(call, nil)
 		}
 	}

@@ -125,7 +125,8 @@ def dropped_connections(fixture: ScenarioFixture) -> None:
     """Check that after a timeout on a silently dropped connection, a write is retried on a new one."""
     proxies, pool_size = start_proxies(fixture), 8
     producers = [Producer(fixture, language, proxy) for language, proxy in proxies.items()]
-    for proxy in proxies.values():
+    for producer, proxy in zip(producers, proxies.values(), strict=True):
+        producer.produce({})
         proxy.barrier = threading.Barrier(pool_size, timeout=5)
     for producer in producers:
         # The records are too large to share a request.
@@ -136,4 +137,4 @@ def dropped_connections(fixture: ScenarioFixture) -> None:
     for producer, proxy, ids in zip(producers, proxies.values(), calls, strict=True):
         producer.receipts(ids)
         assert len(proxy.dropped_requests) <= 1, f"{producer.topic} retried on a dropped connection"
-        producer.expect("records", len(producer.stored_ids()), pool_size + 1)
+        producer.expect("records", len(producer.stored_ids()), pool_size + 2)

@@ -15,6 +15,7 @@ from proxy import Proxy, Response
 
 # In the other clients, concurrent calls have no order.
 ORDERED_CLIENTS = ("asyncio", "js")
+PROBE = b'"producer_id":"probe"'
 HOUR_MS = 3_600_000
 NO_LEADER = {"code": "ALT-5002", "status": 503, "retriable": True, "definite": True}
 
@@ -40,7 +41,7 @@ class HeldResponses:
 
     def hold(self, body: bytes) -> bool:
         """Record the IDs of a request's calls, and wait."""
-        if self.released.is_set():
+        if self.released.is_set() or PROBE in body:
             return False
         self.requests.append([int(message["value"]) for message in json.loads(body)["messages"]])
         return self.released.wait(TIMEOUT_SECS)
@@ -102,7 +103,8 @@ def separate_requests(fixture: ScenarioFixture) -> None:
         assert "/api/v1/messages" in proxy.paths, f"{producer.topic} used no separate request"
     large = fixture.with_topic("large")
     for language in fixture.drivers:
-        Producer(large, language).produce({"size": 1_000_000})
+        settings = {"config": {"max_batch_bytes": str(8 << 20)}}
+        Producer(large, language, topic_settings=settings).produce({"size": 7 << 20})
 
 
 def unfinalized_separate_requests(fixture: ScenarioFixture) -> None:

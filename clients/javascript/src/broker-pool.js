@@ -48,6 +48,8 @@ export class Brokers {
   #loggedWarnings = new Set();
   /** Shared by the client and its subscriptions. */
   metrics = new Metrics();
+  /** True once a broker has accepted a shared request. */
+  hasSharedRequests = false;
 
   /**
    * @param {string | string[]} addresses

@@ -62,6 +62,8 @@ export declare class Brokers {
     #private;
     /** Shared by the client and its subscriptions. */
     metrics: Metrics;
+    /** True once a broker has accepted a shared request. */
+    hasSharedRequests: boolean;
     /**
      * @param {string | string[]} addresses
      * @param {Credentials} credentials

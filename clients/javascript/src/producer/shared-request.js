@@ -17,6 +17,10 @@ import { mergeJson } from "./produce-call.js";
  * @property {(calls: ProduceCall[], error: AltairError) => void} fallBackToSeparateRequests
  */
 
+const OPERATION = { method: "POST", path: "/messages/independent", headers: {}, isIdempotent: true };
+/** An older broker can reset the connection of a large request for an unknown path, so a small one asks first. */
+const PROBE = { ...OPERATION, body: '{"producer_id":"probe","sequence":0,"messages":[null]}', shape: isResultLine };
+const MAX_UNPROBED_CHARS = 16 << 10;
 const SEQUENCE_REUSED = "ALT-3011";
 const MAX_TIMER_MS = 2 ** 31 - 1;
 
@@ -46,16 +50,15 @@ export class SharedRequest {
       .map((call) => setTimeout(() => call.timeOutWhileSending(), Math.min(call.deadline - Date.now(), MAX_TIMER_MS)));
     /** @type {import("../retries.js").RestRequest} */
     const request = {
-      method: "POST",
-      path: "/messages/independent",
-      headers: {},
-      isIdempotent: true,
+      ...OPERATION,
       nextBody: () => this.#nextBody(),
       onLine: (line) => isResultLine(line) && this.#applyResults(line),
       shape: () => this.#awaited.size === 0,
       onFailedAttempt: (error) => recordFailure(this.#awaited.values(), error),
     };
     try {
+      if (!this.#brokers.hasSharedRequests && calls.reduce((sum, call) => sum + call.chars, 0) > MAX_UNPROBED_CHARS)
+        await sendWithRetries(this.#brokers, PROBE, deadline);
       await sendWithRetries(this.#brokers, request, deadline);
     } catch (error) {
       const remaining = this.#take([...this.#awaited.keys()]);
@@ -82,6 +85,7 @@ export class SharedRequest {
 
   /** @param {any} line */
   #applyResults({ written, failed, deferred }) {
+    this.#brokers.hasSharedRequests = true;
     for (const { index, receipt } of written) {
       const call = this.#awaited.get(index);
       if (!call) continue;

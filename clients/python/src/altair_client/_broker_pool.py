@@ -104,6 +104,8 @@ class BrokerPool:
         self.sessions = SessionCache(options.get("tls"), options.get("proxy"))
         self.metrics = Metrics()
         self.cursor = 0
+        self.has_shared_requests = False
+        """True once a broker has accepted a shared request."""
         self._probes: dict[object, asyncio.Task[bool]] = {}
         self._next_search: dict[str, float] = {}
         self._logged_warnings: set[str] = set()

@@ -11,6 +11,9 @@ from .._responses import is_result_line
 from .._retries import MIN_ATTEMPT_TIME, RetryingCall
 from .calls import ProduceCall, Producer
 
+_PATH = "/messages/independent"
+_PROBE_BODY = b'{"producer_id":"probe","sequence":0,"messages":[null]}'
+_MAX_UNPROBED_BYTES = 16 << 10
 _SEQUENCE_REUSED = "ALT-3011"
 _JSON_BOOLEANS = (b"false", b"true")
 
@@ -48,9 +51,9 @@ class SharedRequest:
             if call.deadline + MIN_ATTEMPT_TIME < deadline
         ]
         try:
-            await RetryingCall(
-                self._pool, Request("POST", "/messages/independent", stream=self), deadline
-            ).run()
+            if not self._pool.has_shared_requests:
+                await self._probe_if_large(deadline)
+            await RetryingCall(self._pool, Request("POST", _PATH, stream=self), deadline).run()
         except Exception as error:
             remaining = self._take(list(self._awaited))
             if isinstance(error, AltairError) and _can_send_separately(remaining, error):
@@ -60,6 +63,12 @@ class SharedRequest:
         finally:
             for timer in timers:
                 timer.cancel()
+
+    async def _probe_if_large(self, deadline: float) -> None:
+        """Ask first, because an older broker can reset the connection of a large, unknown request."""
+        if sum(call.size for call in self._awaited.values()) > _MAX_UNPROBED_BYTES:
+            probe = Request("POST", _PATH, _PROBE_BODY, {"idempotency-key": "probe"}, shape={"failed": list})
+            await RetryingCall(self._pool, probe, deadline).run()
 
     def cancel_calls(self) -> None:
         """End the calls that remain if the request's task was cancelled."""
@@ -89,6 +98,7 @@ class SharedRequest:
     def on_line(self, line: Json) -> None:
         if not is_result_line(line):
             return
+        self._pool.has_shared_requests = True
         for written in line["written"]:
             if call := self._awaited.pop(written["index"], None):
                 call.resolve(written["receipt"])
