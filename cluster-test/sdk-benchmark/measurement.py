@@ -8,14 +8,13 @@ backlog, prints three lines, and keeps running until it is killed:
     latencies [MILLISECONDS...]
 """
 
-import os
 import statistics
 import subprocess
 import threading
 import time
 from dataclasses import dataclass
-from pathlib import Path
 
+from harness.cpu_time import read_cpu_secs
 from harness.wait import wait_until
 from loads import Load
 from servers import Server
@@ -32,12 +31,6 @@ class Measurement:
     p99_ms: float | None
     client_cpu_us: float
     server_cpu_us: float
-
-
-def read_cpu_secs(pid: int) -> float:
-    """Return the user and system time of a process, and of its children that have exited."""
-    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-    return sum(map(int, fields[11:15])) / os.sysconf("SC_CLK_TCK")
 
 
 def measure(command: list[str], server: Server, load: Load, secs: float, backlog: int) -> Measurement:
