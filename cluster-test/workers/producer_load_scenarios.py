@@ -4,6 +4,7 @@ import itertools
 import json
 import threading
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
 from fixture import ScenarioFixture
@@ -53,7 +54,7 @@ def add_jobs(producer: Producer, jobs: int, callers: int, count_sent: Callable[[
 
 
 def sequential_calls(fixture: ScenarioFixture) -> None:
-    """Check that sequential calls to one partition need a constant number of producer IDs."""
+    """Check that sequential calls to one partition need one producer ID."""
 
     def record_id(producer_ids: list[str], body: bytes) -> bool:
         producer_ids.append(json.loads(body)["producer_id"])
@@ -62,8 +63,20 @@ def sequential_calls(fixture: ScenarioFixture) -> None:
     for producer, proxy in behind_proxies(fixture):
         producer_ids: list[str] = []
         proxy.loses_response = partial(record_id, producer_ids)
-        add_jobs(producer, fixture.call_count // 10, 1, producer_ids.__len__)
-        assert len(set(producer_ids)) <= 2, f"{producer.topic} used {len(set(producer_ids))} producer IDs"
+        producer.produce({"jobs": 20, "callers": 1})
+        producer.expect("producer IDs", len(set(producer_ids)), 1)
+
+    def add_sequentially(producer: Producer) -> None:
+        def find_last_offset() -> int:
+            return int(
+                fixture.api.call("GET", f"topics/{producer.topic}/messages?from=-1")["messages"][0]["offset"]
+            )
+
+        add_jobs(producer, fixture.call_count // 10, 1, find_last_offset)
+
+    direct = fixture.with_topic("direct")
+    with ThreadPoolExecutor() as threads:
+        list(threads.map(add_sequentially, [Producer(direct, language) for language in fixture.drivers]))
 
 
 def concurrent_calls(fixture: ScenarioFixture) -> None:

@@ -1,8 +1,9 @@
 """Tests of shared requests that the conformance suite cannot express."""
 
 import asyncio
+import sys
 
-from opentelemetry import context, propagate
+from opentelemetry import context, propagate, trace
 
 from altair_client import AsyncClient
 
@@ -24,3 +25,10 @@ def test_each_call_has_its_own_opentelemetry_context(client, url, topic):
     messages = client.request("GET", f"/topics/{topic}/messages")["messages"]
     headers = [[header["value"] for header in message["headers"]] for message in messages]
     assert headers == [[], *([parent] for parent in parents)]
+
+
+def test_trace_context_needs_no_import_of_the_propagator(client, topic, monkeypatch):
+    monkeypatch.delitem(sys.modules, "opentelemetry.propagate")
+    with trace.use_span(trace.NonRecordingSpan(trace.SpanContext(1, 1, is_remote=False))):
+        client.produce(topic, 1)
+    assert client.request("GET", f"/topics/{topic}/messages")["messages"][0]["headers"]

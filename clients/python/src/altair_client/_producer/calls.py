@@ -6,6 +6,7 @@ import sys
 from collections.abc import Callable
 from contextvars import copy_context
 from dataclasses import dataclass, field
+from importlib import import_module
 from time import monotonic
 
 from .._encoding import Json, encode_json
@@ -125,8 +126,8 @@ def _copy(error: AltairError) -> AltairError:
 
 def _current_trace() -> dict[str, str]:
     """Return the W3C headers of the active span, if the application uses OpenTelemetry."""
-    if not (inject := getattr(sys.modules.get("opentelemetry.propagate"), "inject", None)):
+    if "opentelemetry.trace" not in sys.modules:
         return {}
     headers: dict[str, str] = {}
-    inject(headers)
+    import_module("opentelemetry.propagate").inject(headers)
     return {name: value for name, value in headers.items() if name in ("traceparent", "tracestate")}
