@@ -65,6 +65,7 @@ func (c *Client) produceShared(ctx context.Context, body object, idempotencyKey 
 		return none, err
 	}
 	call := &produceCall{ctx: ctx, orderingKeys: keys, hasIdempotencyKey: idempotencyKey != nil, done: make(chan struct{})}
+	_, call.hasPartition = body["partition"]
 	if call.hasIdempotencyKey {
 		body = maps.Clone(body)
 		body["idempotency_key"] = *idempotencyKey

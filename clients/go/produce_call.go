@@ -15,6 +15,7 @@ type produceCall struct {
 	token             string
 	orderingKeys      []writeOrderKey
 	hasIdempotencyKey bool
+	hasPartition      bool
 	// done is closed when the call has its result, and no request will send it again.
 	done chan struct{}
 
@@ -22,6 +23,8 @@ type produceCall struct {
 	err     error
 	// producer is set from the first attempt until no request will send the message under that identity.
 	producer *producer
+	// chosenPartition is the one that the broker has chosen for an earlier attempt.
+	chosenPartition *int32
 	// request is set while the call is in one. Otherwise, batch holds the calls with which it will be sent.
 	request                        *sharedRequest
 	batch                          []*produceCall

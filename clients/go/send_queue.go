@@ -3,7 +3,6 @@ package altair
 import (
 	"context"
 	"errors"
-	"math"
 	"net/http"
 	"slices"
 	"sync"
@@ -22,6 +21,7 @@ const (
 	// After this many rejections, which take about 3 s, the broker may be at fault rather than the partition.
 	rejectionsPerBroker = 8
 	maxRejectionBackoff = time.Second
+	maxSequence         = 30_000
 	// How long a cluster without shared requests gets separate ones before the client asks again.
 	unsupportedDuration = time.Minute
 )
@@ -303,8 +303,8 @@ func (q *sendQueue) releaseProducer(call *produceCall) {
 	if used == nil {
 		return
 	}
-	call.producer, used.callCount = nil, used.callCount-1
-	if used.callCount == 0 && !used.isUnusable && used.sequence < math.MaxInt32 {
+	call.producer, call.chosenPartition, used.callCount = nil, nil, used.callCount-1
+	if used.callCount == 0 && !used.isUnusable && used.sequence < maxSequence {
 		used.sequence++
 		q.idleProducers = append(q.idleProducers, used)
 	}

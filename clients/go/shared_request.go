@@ -1,6 +1,7 @@
 package altair
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -26,6 +27,7 @@ type resultLine struct {
 	Failed []struct {
 		Indexes      []int
 		Error        Error
+		Partition    *int32
 		RetryAfterMs int `json:"retry_after_ms"`
 	}
 	Deferred []int
@@ -124,6 +126,9 @@ func (r *sharedRequest) nextBody() ([]byte, error) {
 		} else {
 			body = append(openObject(body, call.producer), call.json[len("{"):]...)
 		}
+		if call.chosenPartition != nil && !call.hasPartition {
+			body = fmt.Appendf(body[:len(body)-len("}")], `,"partition":%d}`, *call.chosenPartition)
+		}
 		body = append(body, ',')
 	}
 	return append(body[:len(body)-1], "]}"...), nil
@@ -169,7 +174,7 @@ func (r *sharedRequest) applyLine(broker string, line *resultLine, isStreamed bo
 		var batch []*produceCall
 		for _, index := range failed.Indexes {
 			if call := r.takeAwaited(index, failed.Error.hasBrokerCode()); call != nil {
-				batch = append(batch, call)
+				batch, call.chosenPartition = append(batch, call), cmp.Or(call.chosenPartition, failed.Partition)
 			}
 		}
 		r.applyFailure(broker, batch, &failed.Error)

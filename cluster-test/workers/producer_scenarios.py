@@ -5,6 +5,7 @@ import json
 import signal
 import threading
 from collections.abc import Iterator
+from functools import partial
 
 from fixture import HTTP_WORKERS, ScenarioFixture
 from harness.cluster import Document
@@ -270,3 +271,25 @@ def unavailable_partition(fixture: ScenarioFixture) -> None:
     cluster.wait_for_health()
     for producer in hasty:
         producer.expect("records", producer.stored_ids(), [])
+
+
+def added_partitions(fixture: ScenarioFixture) -> None:
+    """Check that calls that wait for a partition are stored once, although their keys move meanwhile."""
+    producers = behind_proxies(fixture, {"partitions": 3}, DRIVER_TIMEOUT_MS="600000")
+    fixture.api.cluster.kill(3)
+
+    def record_ids(sent: set[int], body: bytes) -> bool:
+        sent.update(int(message["value"]) for message in json.loads(body)["messages"])
+        return False
+
+    for producer, proxy in producers:
+        sent: set[int] = set()
+        proxy.loses_response = partial(record_ids, sent)
+        ids = producer.start(*({"key": f"k{number}"} for number in range(100)))
+        wait_until("the calls are sent", sent.issuperset, ids)
+        fixture.api.call("PATCH", f"topics/{producer.topic}", partitions=4)
+    fixture.api.cluster.start(3)
+    fixture.api.cluster.wait_for_health()
+    for producer, _ in producers:
+        producer.receipts(range(100))
+        producer.expect("records", sorted(producer.stored_ids()), list(range(100)))

@@ -86,6 +86,7 @@ FAILOVER_SCENARIOS = [
     scenarios.killed_leader,
     scenarios.keyed_load,
     producer_scenarios.unavailable_partition,
+    producer_scenarios.added_partitions,
     producer_load_scenarios.concurrent_calls,
 ]
 

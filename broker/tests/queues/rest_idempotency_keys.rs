@@ -132,8 +132,9 @@ async fn keys_of_sdks_are_tracked_apart_from_those_of_applications() {
     let context = RequestContext::anonymous("test", Instant::now() + TEST_TIMEOUT);
     let partition = wire::ids::TopicPartition { topic: "t".to_owned(), partition: PartitionIndex(0) };
     let producers = broker.node.api().records.describe_producers(&context, &partition).unwrap();
-    let counts = [Application, HexadecimalKey, GeneratedKey, HttpProducer]
-        .map(|kind| producers.iter().filter(|producer| producer.epoch == kind.epoch()).count());
+    let counts = [Application, HexadecimalKey, GeneratedKey, HttpProducer].map(|kind| {
+        producers.iter().filter(|producer| producer.epoch.min(HttpProducer.epoch()) == kind.epoch()).count()
+    });
     assert_eq!(counts, [3, 1, 1, 1]);
     broker.stop().await;
 }

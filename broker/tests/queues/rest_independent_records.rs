@@ -3,6 +3,7 @@
 use serde_json::{Value, json};
 
 use super::cli::run_ok;
+use super::rest::compact;
 use crate::support::rest::{call, cluster, get, http, send};
 use crate::support::{TEST_TIMEOUT, TestBroker, start};
 
@@ -101,7 +102,9 @@ async fn invalid_records_fail_alone_and_excess_records_are_deferred() {
         assert!(results[3..].iter().all(|result| result.starts_with("ALT-")), "{results:?}");
     }
     assert_eq!(stored(&broker, "value").await.len(), 2);
-    for (id, sequence, count) in [("a b", 2, 1), ("p", 1_u32 << 31, 1), ("p", 2, 0), ("p", 2, 1001)] {
+    let body = json!({"producer_id": "p", "sequence": 2, "messages": [half]}).to_string();
+    assert_eq!(call(http(&broker), REQUEST_LINE, "idempotency-key: k\r\n", &body).await.0, 400);
+    for (id, sequence, count) in [("a b", 2, 1), ("p", 30_001, 1), ("p", 2, 0), ("p", 2, 1001)] {
         let body = json!({"producer_id": id, "sequence": sequence, "messages": vec![&half; count]});
         assert_eq!(send(http(&broker), REQUEST_LINE, body).await.0, 400, "{id} {sequence} {count}");
     }
@@ -120,7 +123,7 @@ async fn used_sequence_number_never_acknowledges_other_records() {
             "{messages}"
         );
     }
-    assert_eq!(post(&broker, i32::MAX.cast_unsigned(), &json!([a, b])).await, ["written"; 2]);
+    assert_eq!(post(&broker, 30_000, &json!([a, b])).await, ["written"; 2]);
     assert_eq!(stored(&broker, "value").await, ["a", "a", "b"]);
     broker.stop().await;
 }
@@ -158,5 +161,29 @@ async fn retry_can_share_a_later_request_and_gets_the_stored_timestamps() {
     let (_, line) = send(http(&broker), REQUEST_LINE, body).await;
     let timestamps = [0, 1].map(|index| line["written"][index]["receipt"]["timestamp_ms"].clone());
     assert_eq!(timestamps, stored(&broker, "timestamp_ms").await[..2]);
+    broker.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn other_records_are_no_duplicates_after_compaction() {
+    let broker = start().await;
+    run_ok(&broker, "topic create t --partitions 1 --cleanup compact").await;
+    let [first, other] = ["a", "b"].map(|key| json!({"topic": "t", "key": key, "value": 1}));
+    post_until_stored(&broker, 0, &json!([first])).await;
+    assert_eq!(send(http(&broker), "POST /api/v1/messages", first.clone()).await.0, 200);
+    compact(&broker, "t", 1).await;
+    assert_eq!(post(&broker, 0, &json!([other])).await, ["ALT-3011"]);
+    assert_eq!(post(&broker, 0, &json!([first])).await, ["duplicate"]);
+    broker.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn deferred_records_use_no_quota() {
+    let broker = start().await;
+    run_ok(&broker, "topic create t --partitions 1 --config max_batch_bytes=2048").await;
+    run_ok(&broker, "quota set --topic t --produce 8KiB").await;
+    let messages = json!(vec![json!({"topic": "t", "value": "x".repeat(1200)}); 500]);
+    post_until_stored(&broker, 0, &messages).await;
+    assert_eq!(post(&broker, 1, &messages).await[..2], ["written", "deferred"]);
     broker.stop().await;
 }

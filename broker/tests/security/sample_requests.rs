@@ -822,7 +822,8 @@ async fn produce_independently(api: &Api, context: &RequestContext, topic: Strin
     api.produce.produce_independently(context, request, report).await?;
     let results = outcomes.try_iter().map(|outcome| match outcome {
         api::IndependentOutcome::Written { .. } => Ok(()),
-        api::IndependentOutcome::Failed(_, error) => Err(error),
+        api::IndependentOutcome::Failed(_, error)
+        | api::IndependentOutcome::FailedInPartition(_, error, _) => Err(error),
     });
     results.reduce(Result::or).unwrap()
 }

@@ -70,7 +70,7 @@ export function toRestMessage(message) {
   // Absent fields are left out, because `toJsonStrict` would spend time on each.
   /** @type {Record<string, any>} */
   const fields = {};
-  for (const name of PASS_THROUGH_FIELDS) if (message[name] !== undefined) fields[name] = message[name];
+  for (const name of PASS_THROUGH_FIELDS) if (message[name] != null) fields[name] = message[name];
   if (bytes) fields.value_base64 = toBase64(bytes);
   else fields.value = value;
   if (key != null) Object.assign(fields, keySchema === undefined ? encodeField("key", key, "the key") : { key });

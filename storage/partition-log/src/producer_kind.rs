@@ -15,7 +15,7 @@ pub enum ProducerKind {
     HexadecimalKey,
     /// An idempotency key that an SDK has generated for one request.
     GeneratedKey,
-    /// An HTTP client that numbers its requests. The first sequence number of a batch is that of its request.
+    /// An HTTP client that numbers its requests. The epoch of a batch is [`Self::epoch`] plus that number.
     HttpProducer,
 }
 
@@ -31,7 +31,7 @@ impl ProducerKind {
             Self::Application => ProducerStamp::CHECKSUM_KEY_EPOCH,
             Self::HexadecimalKey => 3,
             Self::GeneratedKey => 4,
-            Self::HttpProducer => 5,
+            Self::HttpProducer => 256,
         }
     }
 
@@ -43,6 +43,7 @@ impl ProducerKind {
 
     /// Without `has_sdk_kinds`, classifies a producer as brokers below feature level 16 do.
     pub(crate) fn decode(id: u64, epoch: u16, has_sdk_kinds: bool) -> Self {
+        let epoch = epoch.min(Self::HttpProducer.epoch());
         let mut kinds = Self::SDK_KINDS.into_iter().filter(|_| has_sdk_kinds).chain([Self::InternalKey]);
         kinds
             .find(|kind| id >= ProducerStamp::FIRST_KEY_ID && kind.epoch() == epoch)

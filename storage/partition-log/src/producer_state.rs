@@ -270,7 +270,7 @@ impl ProducerStateTable {
         match chunk.binary_search_by_key(&stamp.id.0, |(id, _)| *id) {
             Ok(index) => {
                 let (_, entry) = &mut chunk[index];
-                if entry.epoch == stamp.epoch && kind != ProducerKind::HttpProducer {
+                if entry.epoch == stamp.epoch {
                     entry.last_append_ms = time_ms;
                     entry.batches.push(batch);
                 } else {
@@ -476,15 +476,16 @@ fn has_checksum(id: u64, epoch: u16) -> bool {
         && [Application, HexadecimalKey, GeneratedKey].map(ProducerKind::epoch).contains(&epoch)
 }
 
-/// Checks the batch of a producer that has one request at a time. Its sequence numbers have gaps, because not every
-/// request writes to this partition. A lower number is a late attempt of a request that has ended.
+/// Checks a batch whose epoch numbers its request, and whose first sequence number is a checksum (I16). Epochs have
+/// gaps, because not every request writes to this partition. A lower one is a late attempt of a request that has ended.
 fn check_http_producer(stamp: &ProducerStamp, existing: &ProducerEntry) -> SequenceCheckResult {
-    match existing.batches.last().filter(|last| stamp.first_sequence <= last.fingerprint) {
-        None => SequenceCheckResult::Append,
-        Some(last) => last
-            .compare(stamp, None)
-            .unwrap_or(SequenceCheckResult::OutOfOrder { expected: increment_sequence(last.fingerprint) }),
+    if stamp.epoch > existing.epoch {
+        return SequenceCheckResult::Append;
     }
+    let same_request = existing.batches.last().filter(|_| stamp.epoch == existing.epoch);
+    same_request
+        .and_then(|batch| batch.compare(stamp, None))
+        .unwrap_or(SequenceCheckResult::OutOfOrder { expected: 0 })
 }
 
 /// Checks an internal write whose first sequence number is a checksum of its source record. The key names the

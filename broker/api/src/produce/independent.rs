@@ -12,7 +12,7 @@ use std::sync::Arc;
 use engine::metadata::feature_level::SDK_PRODUCERS;
 use engine::metadata::image::{MetadataImage, Topic};
 use engine::runtime::FanOutLimiter;
-use engine::security::ResourceKind;
+use engine::security::{QuotaMetric, ResourceKind};
 use futures::future::{BoxFuture, join, join_all};
 use tokio::time::Instant;
 use wire::api_error::ApiError;
@@ -24,7 +24,7 @@ use wire::record::BATCH_HEADER_LEN;
 use super::independent_types::{
     IndependentOutcome, IndependentProduceRequest, IndependentRecord, ProducerSequence,
 };
-use super::{ProduceHandler, add_trace_context, produce_span_facts};
+use super::{ProduceHandler, add_trace_context, denied_outcome, produce_span_facts};
 use crate::access::audit::pending_entries::AdmittedRequestAudit;
 use crate::access::tracing_spans::{ActiveSpan, SpanAttributes};
 use crate::queues::runtime::delayed_record_delivery::{SCHEDULE_TOPIC, to_scheduled_outcome};
@@ -36,6 +36,9 @@ use crate::{
     Acks, Operation, PartitionProduceOutcome, ProduceItem, ProducePayload, ProduceRequest, RequestContext,
     UnencodedRecord, count, invalid,
 };
+
+/// The sequence number is stored in the 15 bits of a producer epoch.
+const MAX_SEQUENCE: u16 = 30_000;
 
 /// The state that all writes of a request share.
 struct SharedRequest {
@@ -159,8 +162,8 @@ impl ProduceHandler {
         records: Vec<IndependentRecord>,
     ) -> Result<(Arc<Topic>, Vec<ValidRecord>), ApiError> {
         let (context, metadata) = (&shared.context, &self.access.deps().metadata);
-        let bytes = records.iter().flat_map(|record| &record.record).map(UnencodedRecord::bytes).sum();
-        self.authorize_write(context, name, bytes)?;
+        // Each batch is charged to the quota when it is written, because the client resends deferred records.
+        self.authorize_write(context, name, 0)?;
         if self.access.deps().config.topics.auto_create {
             self.create_missing_topics(context, [name].into()).await;
         }
@@ -171,11 +174,12 @@ impl ProduceHandler {
         })?;
         let (mut valid, mut rejected) = (Vec::with_capacity(records.len()), Vec::new());
         for record in records {
-            let index = record.index;
+            let (index, bytes) = (record.index, record.record.as_ref().map_or(0, UnencodedRecord::bytes));
             match self.validate_independent(shared, &image, topic, record) {
                 Ok(record) => valid.push(record),
                 Err(error) => {
                     self.count_rejection(context, name, 1, &error);
+                    self.access.charge_quota_after_read(context, QuotaMetric::Produced, name, bytes);
                     rejected.push((index, error));
                 }
             }
@@ -289,7 +293,10 @@ impl ProduceHandler {
             waits_for_leader: false,
             ..ProduceWriteOptions::durable(shared.context.deadline)
         };
-        let mut outcomes = self.records.append([(0, item)], Some(key), options).await;
+        let mut outcomes = match self.charge_batch(&shared.context, name, &item) {
+            Ok(()) => self.records.append([(0, item)], Some(key), options).await,
+            Err(error) => vec![denied_outcome(0, item, error, self.access.now_ms())],
+        };
         if destination.name == SCHEDULE_TOPIC {
             outcomes =
                 outcomes.into_iter().map(|outcome| to_scheduled_outcome(outcome, name, None)).collect();
@@ -301,10 +308,28 @@ impl ProduceHandler {
             self.access.spans().end(span, SpanAttributes { position, records: 1, ..batch });
         }
         let written = into_written(outcomes).map_err(|error| {
-            self.access.record_rejection(&shared.context, (ResourceKind::Topic, name), &error);
+            if error.code != ErrorCode::QuotaExceeded {
+                self.access.record_rejection(&shared.context, (ResourceKind::Topic, name), &error);
+            }
             if error.code == ErrorCode::KeyReused { sequence_reused_error() } else { error }
         });
-        (shared.report)(to_outcome(written, indexes, deferred));
+        (shared.report)(match to_outcome(written, indexes, deferred) {
+            IndependentOutcome::Failed(indexes, error) if destination.name != SCHEDULE_TOPIC => {
+                IndependentOutcome::FailedInPartition(indexes, error, partition)
+            }
+            outcome => outcome,
+        });
+    }
+
+    /// Charges a batch to the quotas of the topic `name`. Retries for a partition without a leader must not use them up.
+    fn charge_batch(&self, context: &RequestContext, name: &str, item: &ProduceItem) -> Result<(), ApiError> {
+        let image = self.access.deps().metadata.image();
+        match self.records.routing.require_leader(&image, &item.topic, item.partition.unwrap_or_default()) {
+            Ok(_) => {
+                self.access.charge_quota(context, QuotaMetric::Produced, Some(name), item.payload.bytes())
+            }
+            Err(_) => Ok(()),
+        }
     }
 }
 
@@ -315,9 +340,10 @@ fn check_producer(ProducerSequence { producer_id, sequence }: &ProducerSequence)
             "use a random UUID",
         ));
     }
-    i32::try_from(*sequence).map(drop).map_err(|_| {
-        invalid("the sequence number must be at most 2147483647", "continue with a new producer ID")
-    })
+    if *sequence > MAX_SEQUENCE {
+        return Err(invalid("the sequence number must be at most 30000", "continue with a new producer ID"));
+    }
+    Ok(())
 }
 
 fn sequence_reused_error() -> ApiError {

@@ -13,7 +13,7 @@ pub struct ProducerSequence {
     /// A random name. The client uses it again when it no longer retries any record of that request.
     pub producer_id: Arc<str>,
     /// Increases with each use of the name.
-    pub sequence: u32,
+    pub sequence: u16,
 }
 
 /// The records of unrelated calls, each of which succeeds or fails on its own.
@@ -56,6 +56,8 @@ pub enum IndependentOutcome {
         /// Records that did not fit into the batch. No attempt has written them, and they need a new request.
         deferred: Vec<usize>,
     },
+    /// A batch has failed. Its retry must name this partition, because the topic can get more partitions meanwhile.
+    FailedInPartition(Vec<usize>, ApiError, PartitionIndex),
     /// These records have failed.
     Failed(Vec<usize>, ApiError),
 }

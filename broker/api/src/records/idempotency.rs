@@ -9,7 +9,7 @@
 //! A client's retry is compared with what was written: different records under a used key are rejected
 //! instead of being acknowledged as duplicates. The partition compares a checksum, which outlives the
 //! records. This module also compares the records that are still in the log, which is the only check for
-//! batches written below [`feature_level::KEY_CHECKSUMS`], and for those of HTTP producers.
+//! batches written below [`feature_level::KEY_CHECKSUMS`].
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -59,8 +59,8 @@ pub(crate) struct IdempotencyKey {
     /// For an internal write, a checksum of the record that it derives from; 0 if there is none.
     source_checksum: u32,
     kind: ProducerKind,
-    /// For [`ProducerKind::HttpProducer`], the sequence number of the request.
-    sequence: u32,
+    /// For [`ProducerKind::HttpProducer`], the sequence number of the request. Otherwise 0.
+    sequence: u16,
 }
 
 /// How a retried write is recognized as a duplicate.
@@ -127,7 +127,7 @@ impl IdempotencyKey {
     /// producer's requests share one entry in a partition. Requires [`feature_level::SDK_PRODUCERS`].
     pub(crate) fn for_http_producer(
         producer_id: &str,
-        sequence: u32,
+        sequence: u16,
         topic: &str,
         principal: &Principal,
     ) -> Self {
@@ -194,8 +194,9 @@ impl IdempotencyKey {
             // A probe. The partition always rejects this sequence number, and the error shows whether it knows the producer.
             DedupMode::Probe => (0, PROBE_SEQUENCE),
             _ if feature_level < feature_level::KEY_CHECKSUMS => (0, 0),
-            _ if self.kind == ProducerKind::HttpProducer => (self.kind.epoch(), self.sequence),
-            DedupMode::ByContent { compare_times } => (self.kind.epoch(), checksum(records, compare_times)),
+            DedupMode::ByContent { compare_times } => {
+                (self.kind.epoch() + self.sequence, checksum(records, compare_times))
+            }
             DedupMode::ByKey if feature_level >= feature_level::CONTENT_CHECKSUMS => {
                 (ProducerStamp::INTERNAL_KEY_EPOCH, self.source_checksum)
             }

@@ -12,13 +12,16 @@ import { toJsonStrict } from "../serialize.js";
  * @property {AbortSignal | undefined} signal
  */
 /** @typedef {{ id: string, sequence: number, callCount: number, isUsable: boolean }} Producer */
-/** @typedef {{ producer: Producer, group: CallGroup }} Sending */
+/** @typedef {{ producer: Producer, group: CallGroup, partition?: number }} Sending `partition` is the broker's choice. */
 
 /** The limits of one request, unless it has a single larger message. Proxies commonly accept 1 MiB. */
 export const MAX_REQUEST_CHARS = 256 << 10;
 export const MAX_REQUEST_MESSAGES = 1000;
 /** The name under which `@opentelemetry/api` registers the application's propagator. */
 const OPENTELEMETRY = Symbol.for("opentelemetry.js.api.1");
+
+/** @type {WeakMap<AbortSignal, Set<ProduceCall>>} */
+const callsBySignal = new WeakMap();
 
 export class ProduceCall {
   calledAt = Date.now();
@@ -37,8 +40,6 @@ export class ProduceCall {
   runInContext = captureContext();
   /** @type {{ resolve: (receipt: unknown) => void, reject: (error: unknown) => void } | undefined} */
   #resolvers;
-  /** @type {(() => void) | undefined} */
-  #onAbort;
   /** @type {Promise<any>} */
   result = new Promise((resolve, reject) => {
     this.#resolvers = { resolve, reject };
@@ -58,9 +59,7 @@ export class ProduceCall {
     this.messageJson = toJsonStrict(message);
     this.optionsJson = JSON.stringify({ topic, acks, idempotency_key: idempotencyKey, ...this.trace });
     this.chars = this.messageJson.length + this.optionsJson.length;
-    if (!signal) return;
-    this.#onAbort = () => this.reject(signal.reason);
-    signal.addEventListener("abort", this.#onAbort);
+    if (signal) callsOf(signal).add(this);
   }
 
   /** @param {unknown} receipt */
@@ -88,7 +87,9 @@ export class ProduceCall {
 
   #settle() {
     this.isSettled = true;
-    if (this.#onAbort) this.options.signal?.removeEventListener("abort", this.#onAbort);
+    const { signal } = this.options;
+    const calls = signal && callsBySignal.get(signal);
+    if (calls?.delete(this) && calls.size === 0) signal?.removeEventListener("abort", cancelCalls);
     return this.#resolvers;
   }
 }
@@ -141,9 +142,24 @@ function isOversized(/** @type {AltairError} */ error) {
   return error.status === 413 && error.code === "ALT-1001";
 }
 
-/** Combines two JSON objects that are not empty. @param {string} first @param {string} second */
+/** Returns the calls that a signal cancels. They share a listener, because a signal searches its listeners linearly. */
+function callsOf(/** @type {AbortSignal} */ signal) {
+  const calls = callsBySignal.get(signal) ?? new Set();
+  if (calls.size === 0) {
+    callsBySignal.set(signal, calls);
+    signal.addEventListener("abort", cancelCalls);
+  }
+  return calls;
+}
+
+/** @this {AbortSignal} */
+function cancelCalls() {
+  for (const call of callsBySignal.get(this) ?? []) call.reject(this.reason);
+}
+
+/** Combines two JSON objects, of which the first is not empty. @param {string} first @param {string} second */
 export function mergeJson(first, second) {
-  return `${first.slice(0, -1)},${second.slice(1)}`;
+  return second === "{}" ? first : `${first.slice(0, -1)},${second.slice(1)}`;
 }
 
 /**

@@ -16,7 +16,7 @@ const PACING_MS = 2;
 const UNSUPPORTED_MS = 60_000;
 /** After this many rejections, which take about 3 s, the broker may be at fault rather than the partition. */
 const REJECTIONS_PER_BROKER = 8;
-const MAX_SEQUENCE = 2 ** 31 - 1;
+const MAX_SEQUENCE = 30_000;
 
 export class SendQueue {
   /** The number of unfinished groups that use this queue. */

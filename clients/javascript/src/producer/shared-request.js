@@ -76,7 +76,8 @@ export class SharedRequest {
     this.#awaited = new Map(calls.entries());
     const common = calls.at(-1)?.sending?.producer;
     const messages = calls.map(({ sending, optionsJson, messageJson }) => {
-      const json = mergeJson(optionsJson, messageJson);
+      let json = mergeJson(optionsJson, messageJson);
+      if (sending?.partition !== undefined) json = mergeJson(`{"partition":${sending.partition}}`, json);
       return sending?.producer === common ? json : mergeJson(producerJson(sending?.producer), json);
     });
     const flags = `"retry":${calls.some((call) => call.hasUnknownAttempt)},"inherit_trace":${this.#inheritsTrace}`;
@@ -93,8 +94,11 @@ export class SharedRequest {
       call.resolve(receipt);
       this.#owner.release(call, true);
     }
-    for (const { indexes, error, retry_after_ms: retryAfterMs = 0 } of failed)
-      this.#applyFailure(this.#take(indexes), error, retryAfterMs);
+    for (const { indexes, error, partition, retry_after_ms: retryAfterMs = 0 } of failed) {
+      const calls = this.#take(indexes);
+      for (const call of calls) if (call.sending && call.partition === undefined) call.sending.partition ??= partition;
+      this.#applyFailure(calls, error, retryAfterMs);
+    }
     for (const call of this.#take(deferred)) {
       // Waiting behind messages that succeed does not count against the timeout.
       [call.hasUnknownAttempt, call.deadline, call.calledAt] = [false, 0, Date.now()];

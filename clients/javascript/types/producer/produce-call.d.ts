@@ -14,6 +14,7 @@ export type Producer = {
 export type Sending = {
     producer: Producer;
     group: CallGroup;
+    partition?: number;
 };
 /**
  * @typedef {object} CallOptions
@@ -23,7 +24,7 @@ export type Sending = {
  * @property {AbortSignal | undefined} signal
  */
 /** @typedef {{ id: string, sequence: number, callCount: number, isUsable: boolean }} Producer */
-/** @typedef {{ producer: Producer, group: CallGroup }} Sending */
+/** @typedef {{ producer: Producer, group: CallGroup, partition?: number }} Sending `partition` is the broker's choice. */
 /** The limits of one request, unless it has a single larger message. Proxies commonly accept 1 MiB. */
 export declare const MAX_REQUEST_CHARS: number;
 export declare const MAX_REQUEST_MESSAGES = 1000;
@@ -92,5 +93,5 @@ export declare class CallGroup {
      */
     tryAdd(call: ProduceCall): boolean;
 }
-/** Combines two JSON objects that are not empty. @param {string} first @param {string} second */
+/** Combines two JSON objects, of which the first is not empty. @param {string} first @param {string} second */
 export declare function mergeJson(first: string, second: string): string;

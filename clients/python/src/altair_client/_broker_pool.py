@@ -61,7 +61,7 @@ class Metrics:
 
 
 class ResultStream(Protocol):
-    """An idempotent request whose attempts differ, and whose response is NDJSON."""
+    """A request whose attempts differ, and whose response is NDJSON."""
 
     def next_body(self) -> bytes: ...
     def on_line(self, line: Json) -> None: ...
@@ -78,6 +78,8 @@ class Request:
     root: str = "/api/v1"
     shape: Shape = object
     """The fields that a successful response must have."""
+    is_idempotent: bool = False
+    """Implied by the method GET and by an idempotency key."""
     stream: ResultStream | None = None
 
 

@@ -55,7 +55,7 @@ class RetryingCall:
         self._first_attempt_time = monotonic()
         self._deadline = deadline or monotonic() + pool.timeout
         self._is_write = "idempotency-key" in request.headers
-        self._is_idempotent = self._is_write or request.method == "GET" or bool(request.stream)
+        self._is_idempotent = self._is_write or request.method == "GET" or request.is_idempotent
         self._has_unknown_attempt = False
         self._failures = 0
         self._policy = FailoverPolicy(pool)

@@ -269,7 +269,7 @@ fn retry_is_a_duplicate_although_its_key_has_become_another_kind() {
 #[test]
 fn http_producer_keeps_only_its_newest_request() {
     let request =
-        |sequence, records: u32| key(0, ProducerKind::HttpProducer.epoch(), sequence, sequence + records - 1);
+        |number: u16, checksum| key(0, ProducerKind::HttpProducer.epoch() + number, checksum, checksum);
     let mut state = ProducerStateTable::default();
     for sequence in [4, 5, 9] {
         assert_eq!(state.check(&request(sequence, 3), None), SequenceCheckResult::Append);
@@ -278,7 +278,7 @@ fn http_producer_keeps_only_its_newest_request() {
     assert_eq!(state.iter().map(|(_, entry)| entry.batches.len()).collect::<Vec<_>>(), [1]);
     assert_eq!(state.check(&request(9, 3), None), SequenceCheckResult::Duplicate { base_offset: Offset(9) });
     for other in [request(9, 2), request(8, 4), request(5, 3)] {
-        assert_eq!(state.check(&other, None), SequenceCheckResult::OutOfOrder { expected: 10 });
+        assert_eq!(state.check(&other, None), SequenceCheckResult::OutOfOrder { expected: 0 });
     }
 }
 

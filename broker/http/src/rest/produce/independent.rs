@@ -29,6 +29,7 @@ use crate::response::{HttpResponse, NDJSON, full_response, streaming_response};
 use crate::rest::framework::json_body_parser;
 use crate::rest::framework::operation_definition::RestRequest;
 use crate::rest::schema_conversion::{RecordSchemas, encode_records};
+use crate::rest::write_request_headers::idempotency_key;
 
 /// Maximum number of records in one request. Each can need a write of its own.
 const MESSAGES_MAX: usize = 1000;
@@ -42,8 +43,8 @@ pub(super) struct IndependentRecordsBody {
     /// A random name of 1 to 255 visible characters. Use it again only when you no longer retry a record of this request.
     producer_id: String,
     /// Must increase with each use of the `producer_id`.
-    #[schemars(range(max = 2_147_483_647))]
-    sequence: u32,
+    #[schemars(range(max = 30_000))]
+    sequence: u16,
     /// True if an earlier attempt may have written records.
     #[serde(default)]
     retry: bool,
@@ -91,6 +92,15 @@ struct FailedRecords {
     error: ProblemDocument,
     /// The least time to wait before a retry, in milliseconds.
     retry_after_ms: u32,
+    /// If present, a retry must set it as the `partition` of each record.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    partition: Option<u32>,
+}
+
+impl FailedRecords {
+    fn new(indexes: Vec<usize>, error: ApiError, partition: Option<u32>) -> Self {
+        Self { indexes, retry_after_ms: error.retry_after_ms, error: error.into(), partition }
+    }
 }
 
 /// Runs the writes of a request, and turns their outcomes into lines.
@@ -104,6 +114,12 @@ struct ResultLines {
 
 pub(super) async fn produce(mut req: RestRequest) -> Result<HttpResponse, HttpProblem> {
     let body: IndependentRecordsBody = json_body_parser::parse(&std::mem::take(&mut req.body))?;
+    if idempotency_key(&req)?.is_some() {
+        return Err(HttpProblem::invalid(
+            "this operation has no Idempotency-Key header",
+            "set idempotency_key on each record",
+        ));
+    }
     if body.messages.is_empty() {
         return Err(HttpProblem::invalid("the `messages` list is empty", "send at least one record"));
     }
@@ -233,11 +249,10 @@ impl ResultLines {
                 results.deferred.extend(deferred);
             }
             IndependentOutcome::Failed(indexes, error) => {
-                results.failed.push(FailedRecords {
-                    indexes,
-                    retry_after_ms: error.retry_after_ms,
-                    error: error.into(),
-                });
+                results.failed.push(FailedRecords::new(indexes, error, None));
+            }
+            IndependentOutcome::FailedInPartition(indexes, error, partition) => {
+                results.failed.push(FailedRecords::new(indexes, error, Some(partition.0)));
             }
         }
         Ok(())

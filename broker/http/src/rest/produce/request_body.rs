@@ -129,8 +129,8 @@ message! {
         /// For a retry, the `producer_id` of the record's first request, if it differs from that of this one.
         producer_id: Option<String>,
         /// For a retry, the `sequence` of the record's first request, if it differs from that of this one.
-        #[schemars(range(max = 2_147_483_647))]
-        sequence: Option<u32>,
+        #[schemars(range(max = 30_000))]
+        sequence: Option<u16>,
         /// Like the `traceparent` header of a request with only this record.
         traceparent: Option<String>,
         /// Like the `tracestate` header of a request with only this record.

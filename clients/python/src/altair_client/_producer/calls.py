@@ -46,6 +46,8 @@ class ProduceCall:
             self.extra_fields += b",%b:%b" % (encode_json(name.replace("-", "_")), encode_json(value))
         self.size = len(self.fields) + len(self.extra_fields)
         self.partition = record._partition
+        self.partition_field = b""
+        """Names the partition that the broker has chosen for an earlier attempt."""
         self.result: asyncio.Future[Json] = asyncio.get_running_loop().create_future()
         self.called_at = monotonic()
         self.deadline = 0.0

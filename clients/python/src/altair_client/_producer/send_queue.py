@@ -23,7 +23,7 @@ _PACING = 0.002
 _UNSUPPORTED = 60.0
 # After this many rejections, which take about 3 s, the broker may be at fault rather than the partition.
 _REJECTIONS_PER_BROKER = 8
-_MAX_SEQUENCE = 2**31 - 1
+_MAX_SEQUENCE = 30_000
 
 
 @dataclass
@@ -87,6 +87,7 @@ class SendQueue:
     def release(self, call: ProduceCall, *, is_written: bool = False) -> None:
         producer, group = call.producer, call.group
         del call.producer, call.group
+        call.partition_field = b""
         producer.call_count -= 1
         if not producer.call_count and producer.is_usable and producer.sequence < _MAX_SEQUENCE:
             self._process.idle_producers.append(Producer(producer.id, producer.sequence + 1))

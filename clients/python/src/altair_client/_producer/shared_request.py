@@ -53,7 +53,9 @@ class SharedRequest:
         try:
             if not self._pool.has_shared_requests:
                 await self._probe_if_large(deadline)
-            await RetryingCall(self._pool, Request("POST", _PATH, stream=self), deadline).run()
+            await RetryingCall(
+                self._pool, Request("POST", _PATH, is_idempotent=True, stream=self), deadline
+            ).run()
         except Exception as error:
             remaining = self._take(list(self._awaited))
             if isinstance(error, AltairError) and _can_send_separately(remaining, error):
@@ -67,7 +69,7 @@ class SharedRequest:
     async def _probe_if_large(self, deadline: float) -> None:
         """Ask first, because an older broker can reset the connection of a large, unknown request."""
         if sum(call.size for call in self._awaited.values()) > _MAX_UNPROBED_BYTES:
-            probe = Request("POST", _PATH, _PROBE_BODY, {"idempotency-key": "probe"}, shape={"failed": list})
+            probe = Request("POST", _PATH, _PROBE_BODY, shape={"failed": list}, is_idempotent=True)
             await RetryingCall(self._pool, probe, deadline).run()
 
     def cancel_calls(self) -> None:
@@ -86,6 +88,7 @@ class SharedRequest:
             (b"" if call.producer is common else _encode_producer(call.producer))
             + call.fields
             + call.extra_fields
+            + call.partition_field
             for call in calls
         ]
         return b'{%b"retry":%b,"inherit_trace":%b,"messages":[{%b}]}' % (
@@ -107,6 +110,9 @@ class SharedRequest:
             error = AltairError(failed["error"])
             error.retry_after = failed["retry_after_ms"] / 1000
             if calls := self._take(failed["indexes"]):
+                for call in calls:
+                    if call.partition is None and "partition" in failed:
+                        call.partition_field = b',"partition":%d' % failed["partition"]
                 self._apply_failure(calls, error)
         for call in self._take(line["deferred"]):
             # Waiting behind records that succeed does not count against the timeout.
