@@ -82,10 +82,10 @@ check_chaos_tests() {
   fi
 }
 
-define fleet quick,full 'Kafka clients and SDKs in a network partition, as root; full: every shape [FAULT... | --help]'
+define fleet quick,full 'Kafka clients and SDKs in a partition and a recovery, as root; full: every shape [FAULT... | --help]'
 check_fleet() {
   use_binaries
-  if is_full && [ $# = 0 ]; then set -- shapes --action both; fi
+  if is_full && [ $# = 0 ]; then set -- shapes disasters --action both; fi
   ALTAIR_BINARIES=$bin cluster-test/fleet/run "$@"
 }
 

@@ -38,6 +38,11 @@ class ClientSpec:
         return self.role in PRODUCER_TOPICS
 
     @property
+    def may_be_fenced(self) -> bool:
+        """Whether it may need a restart after an unclean recovery."""
+        return self.role == "transactional" and not self.is_late
+
+    @property
     def is_reused(self) -> bool:
         """Whether it outlives a fault. An SDK stays with one broker, which must be the next faulty one."""
         return not (self.is_late or self.is_pinned or self.library in SDKS)
@@ -51,6 +56,7 @@ def list_clients() -> list[ClientSpec]:
     return [
         *(ClientSpec(library, "producer", is_pinned=True) for library in KAFKA_LIBRARIES),
         *(ClientSpec(*kind) for kind in kinds),
+        ClientSpec("librdkafka", "own-offsets"),
         ClientSpec("http", "webhook"),
         *(ClientSpec(*kind, is_late=True) for kind in kinds),
     ]

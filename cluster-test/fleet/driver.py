@@ -11,7 +11,7 @@ It prints these events:
     done NAME VALUE                   the record was acknowledged, committed or received
     failed NAME VALUE                 the write has failed, but the record may be stored
     aborted NAME VALUE                the record's transaction was aborted
-    error NAME TEXT                   the library has reported an error to the application
+    error NAME TEXT                   the library has reported an error; after `fatal`, the client has ended
 """
 
 import subprocess

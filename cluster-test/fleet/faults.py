@@ -10,8 +10,10 @@ from dataclasses import dataclass, replace
 from functools import partial
 
 import planned_operations as planned
+from fleet import Fleet
 from fleet_cluster import FleetCluster, Measurements, Roles
 from shapes import Shape, list_shapes
+from unclean_recovery import lose_majority_and_recover, replace_lost_brokers
 
 Step = Callable[[FleetCluster, Roles], Measurements | None]
 
@@ -33,6 +35,8 @@ class Fault:
     """The planned operation whose cluster it can continue to use, because that has added little data."""
     starts_with_last_release: bool = False
     needs_altair: bool = False
+    lose_data: Callable[[Fleet, Roles], Measurements] | None = None
+    """A disaster and its recovery, which precede `inject`. They may fence transactional producers."""
 
 
 @contextmanager
@@ -129,7 +133,19 @@ OPERATIONS = [
     Fault("restart-controller", "C", partial(run_steps, [partial(planned.restart_brokers, "C")])),
     Fault("flapping-link", "X", flap_link),
 ]
-GROUPS = {"operations": OPERATIONS, "planned": PLANNED_OPERATIONS, "interrupted": INTERRUPTED_COPIES}
+DISASTERS = [
+    Fault(name, "X", replace_lost_brokers, needs_altair=True, lose_data=lose_data)
+    for name, lose_data in [
+        ("unclean-recovery", partial(lose_majority_and_recover, pauses_clients=False)),
+        ("unclean-recovery-paused", partial(lose_majority_and_recover, pauses_clients=True)),
+    ]
+]
+GROUPS = {
+    "operations": OPERATIONS,
+    "planned": PLANNED_OPERATIONS,
+    "interrupted": INTERRUPTED_COPIES,
+    "disasters": DISASTERS,
+}
 
 
 def select_faults(name: str, actions: list[str]) -> list[Fault]:

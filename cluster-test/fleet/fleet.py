@@ -2,10 +2,11 @@
 
 import itertools
 import re
+import signal
 import threading
 import time
-from collections.abc import Callable, Sequence
-from contextlib import ExitStack, closing
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass
 from datetime import datetime
 
@@ -27,6 +28,7 @@ class Client:
     spec: ClientSpec
     history: History
     started_at: float
+    addresses: str = ""
 
 
 class Fleet:
@@ -38,6 +40,8 @@ class Fleet:
         """Start the drivers for these clients, and the load. Both end when `cleanup` is closed."""
         self.cluster, self.specs, self.rate, self._cleanup = cluster, specs, rate, cleanup
         self.clients: dict[str, Client] = {}
+        self.allows_fencing = False
+        """Whether a transactional producer may end with a fatal error. Nothing waits for it afterwards."""
         # Keeps a `send` command from following the `stop` command of its client.
         self._commands = threading.Lock()
         self._stopped = threading.Event()
@@ -66,7 +70,7 @@ class Fleet:
         brokers = sorted(self.cluster.brokers, key=lambda broker: broker.number != first_broker)
         addresses = ",".join(f"{scheme}127.0.0.1:{broker.ports[listener]}" for broker in brokers)
         with self._commands:
-            self.clients[name] = Client(spec, History(partitions), time.monotonic())
+            self.clients[name] = Client(spec, History(partitions), time.monotonic(), addresses)
             self._command(spec, "start", name, spec.role, spec.topic, addresses)
 
     def stop(self, name: str) -> None:
@@ -76,6 +80,27 @@ class Fleet:
             self._command(spec, "stop", name)
         if spec.role == "worker":
             RestApi(self.cluster).call("DELETE", f"queues/{name}")
+
+    @contextmanager
+    def restarting(self, role: str) -> Iterator[None]:
+        """Stop the consumers with this role, and start them again. They must receive what they missed."""
+        clients = {name: client for name, client in self.clients.items() if client.spec.role == role}
+        with self._commands:
+            for name, client in clients.items():
+                self._command(client.spec, "stop", name)
+        yield
+        with self._commands:
+            for name, client in clients.items():
+                self._command(client.spec, "start", name, role, client.spec.topic, client.addresses)
+
+    @contextmanager
+    def pausing_drivers(self) -> Iterator[None]:
+        """Suspend the clients' processes, and send them no commands. The feeder and the webhook continue."""
+        with self._commands, ExitStack() as resume:
+            for driver in self._drivers.values():
+                driver.process.send_signal(signal.SIGSTOP)
+                resume.callback(driver.process.send_signal, signal.SIGCONT)
+            yield
 
     def list_histories(self) -> dict[ClientSpec, History]:
         """Return the histories of the feeder and of the running clients, in the order of a report."""
@@ -91,7 +116,11 @@ class Fleet:
             for library, driver in self._drivers.items():
                 if driver.process.poll() is not None:
                     raise RuntimeError(f"the driver of {library} has exited")
-            histories = self.list_histories().items()
+            histories = [
+                (spec, history)
+                for spec, history in self.list_histories().items()
+                if not (self.allows_fencing and spec.may_be_fenced and history.has_ended)
+            ]
             remaining = {
                 spec.name: found for spec, history in histories if (found := list_partitions(history))
             }

@@ -78,11 +78,27 @@ class History:
             else:
                 self._done_at[detail] = now
 
+    @property
+    def has_ended(self) -> bool:
+        """Whether the client has reported a fatal error in this round."""
+        with self._lock:
+            return "fatal" in self._errors
+
+    def forget_acknowledged(self, *, is_producer: bool) -> None:
+        """Accept the loss of all records that have been acknowledged so far. A consumer expects no others."""
+        with self._lock:
+            self._records = [r for r in self._records if is_producer and r.value not in self._done_at]
+
+    def count_done(self, since: float) -> Counter[int]:
+        """Count the records that were sent since this time and are done, by partition."""
+        with self._lock:
+            return Counter(
+                r.partition for r in self._records if r.sent_at >= since and r.value in self._done_at
+            )
+
     def list_stalled_partitions(self, since: float) -> list[int]:
         """Return the partitions on which no record that was sent since this time is done."""
-        with self._lock:
-            done = {r.partition for r in self._records if r.sent_at >= since and r.value in self._done_at}
-        return sorted(set(self.partitions) - done)
+        return sorted(set(self.partitions) - self.count_done(since).keys())
 
     def list_pending_partitions(self, cutoff: float) -> list[int]:
         """Return the partitions with a record that was due by this time and has no outcome."""

@@ -52,7 +52,7 @@ def build_parser() -> argparse.ArgumentParser:
     add(
         "faults",
         nargs="*",
-        default=["broker-cut-off"],
+        default=["broker-cut-off", "unclean-recovery"],
         help="names, or links such as 'X>C,C>Y' or 'packets:X>C'",
     )
     add("--list", action="store_true", help="list the faults and the clients")

@@ -14,7 +14,12 @@ from functools import partial
 from typing import Any
 
 from altair_client import AltairError, AsyncClient, Message
-from confluent_kafka import Consumer, KafkaError, Producer
+from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, Producer, TopicPartition
+
+from clients import PARTITIONS
+
+OWN_OFFSETS: dict[str, dict[int, int]] = {}
+"""An application's database: the next offsets by consumer and partition, without leader epochs."""
 
 
 def report(event: str, name: str, detail: str) -> None:
@@ -23,7 +28,7 @@ def report(event: str, name: str, detail: str) -> None:
 
 
 class LibrdkafkaClient:
-    """A producer or a group member, which a thread polls."""
+    """A producer or a consumer, which a thread polls."""
 
     def __init__(self, name: str, role: str, topic: str, addresses: str) -> None:
         """Start the client."""
@@ -31,7 +36,7 @@ class LibrdkafkaClient:
         self.settings: dict[str, Any] = {"bootstrap.servers": addresses, "error_cb": self._report_error}
         if contexts := os.environ.get("LIBRDKAFKA_DEBUG"):
             self.settings |= {"debug": contexts, "client.id": name}
-        poll: Callable[[], None] = self._consume
+        poll: Callable[[], None] = partial(self._consume, role)
         if role == "producer":
             self.producer, poll = Producer(self.settings), self._serve_callbacks
         threading.Thread(target=poll, daemon=True).start()
@@ -51,10 +56,14 @@ class LibrdkafkaClient:
         # The error callback forms a reference cycle, which would keep the connections open.
         del self.producer
 
-    def _consume(self) -> None:
+    def _consume(self, role: str) -> None:
         settings = self.settings | {"group.id": self.name, "auto.offset.reset": "earliest"}
-        with closing(Consumer(settings)) as consumer:
-            consumer.subscribe([self.topic])
+        offsets = OWN_OFFSETS.setdefault(self.name, dict.fromkeys(PARTITIONS, OFFSET_BEGINNING))
+        with closing(Consumer(settings | {"enable.auto.commit": role == "group"})) as consumer:
+            if role == "group":
+                consumer.subscribe([self.topic])
+            else:
+                consumer.assign([TopicPartition(self.topic, *position) for position in offsets.items()])
             while self.is_running:
                 if (record := consumer.poll(0.5)) is None:
                     continue
@@ -62,6 +71,7 @@ class LibrdkafkaClient:
                     self._report_error(error)
                 else:
                     report("done", self.name, (record.value() or b"").decode())
+                    offsets[record.partition() or 0] = (record.offset() or 0) + 1
 
     def _report_delivery(self, value: str, error: KafkaError | None, _: object) -> None:
         if error:

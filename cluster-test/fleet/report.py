@@ -34,6 +34,7 @@ def format_round(result: RoundResult) -> str:
         "Leaders": result.leaders,
         "Seconds": result.phase_secs,
         "Measurements": result.measurements,
+        "Producers": result.producers,
     }
     lines = [f"## {result.fault}\n"]
     lines += [

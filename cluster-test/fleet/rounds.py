@@ -54,6 +54,8 @@ class RoundResult:
     measurements: Measurements = field(default_factory=dict)
     clients: dict[str, ClientResult] = field(default_factory=dict)
     stuck: dict[str, list[int]] = field(default_factory=dict)
+    producers: dict[str, str] = field(default_factory=dict)
+    """Whether each producer that ran during an unclean recovery continues without a restart."""
     problems: list[str] = field(default_factory=list)
     is_reusable: bool = False
     """Whether the cluster and the clients can be used for another round."""
@@ -87,6 +89,10 @@ class RoundRunner:
                 if self._round == 1:
                     fault.set_up(self.cluster, result.roles)
                 eventually(lambda: self._prepare(fault, result), backoff_secs=0.5)
+            if fault.lose_data:
+                with self._phase("disaster", result):
+                    result.measurements |= fault.lose_data(self.fleet, result.roles)
+                    self.fleet.allows_fencing = True
             with self.load.running(self.cluster, result.measurements) if self.load else nullcontext():
                 injected_at = time.monotonic()
                 with self._phase("fault", result), fault.inject(self.cluster, result.roles) as measurements:
@@ -94,9 +100,17 @@ class RoundRunner:
                     self._hold(result)
                     healed_at = time.monotonic()
                 with self._phase("recover", result):
-                    has_recovered_quickly = fault.is_planned or self._recover(result)
+                    has_recovered_quickly = fault.is_planned or self._recover(fault, result)
             with self._phase("drain", result):
                 cutoff, has_drained = self._drain(result)
+            if fault.lose_data:
+                result.producers = {
+                    spec.name: "needs a restart"
+                    if history.list_stalled_partitions(healed_at)
+                    else "continues"
+                    for spec, history in self.fleet.list_histories().items()
+                    if spec.is_producer and not spec.is_late
+                }
             with self._phase("audit", result):
                 self._audit(Timeline(injected_at, healed_at, cutoff, time.monotonic()), result)
                 if compares_replicas:
@@ -169,12 +183,14 @@ class RoundRunner:
         if result.stuck:
             result.problems.append(f"stuck during the fault: {', '.join(result.stuck)}")
 
-    def _recover(self, result: RoundResult) -> bool:
+    def _recover(self, fault: Fault, result: RoundResult) -> bool:
         """Wait for health and for leaders on every broker. Return whether the cluster is worth reusing."""
         reuse_deadline = time.monotonic() + MAX_RECOVERY_SECS_FOR_REUSE
         try:
             self.cluster.wait_for_health()
             self.fleet.log("healthy")
+            if fault.lose_data:
+                return False
             wait_for_leaders = partial(eventually, self.cluster.require_spread_leaders, backoff_secs=0.5)
             if self._round == 1:
                 wait_for_leaders()

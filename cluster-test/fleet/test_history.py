@@ -55,6 +55,13 @@ class HistoryTest(unittest.TestCase):
         result = history.finish_round(TIMELINE, Counter("bbbce"))
         self.assertEqual((result.lost, result.duplicated, result.aborted_but_visible), (["a"], 2, ["e"]))
 
+    def test_only_earlier_acknowledgements_are_forgotten(self) -> None:
+        """A write that is sent before a recovery and acknowledged after it must be stored."""
+        history = build_history(("a", 0, 8, "done", 8), ("b", 0, 9, "", 0))
+        history.forget_acknowledged(is_producer=True)
+        history.observe("done", "b", 12)
+        self.assertEqual(history.finish_round(TIMELINE, Counter()).lost, ["b"])
+
     def test_consumer_events_count_in_one_round(self) -> None:
         """A record after the cutoff is left for the next round."""
         history = build_history(("a", 0, 11, "", 0), ("b", 0, 12, "done", 12), ("c", 1, 41, "", 0))
