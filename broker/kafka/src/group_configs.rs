@@ -32,14 +32,26 @@ pub(crate) async fn describe_group_configs(
     Ok(entries.collect())
 }
 
-/// Sets configs of a group, in order. A config without a value is reset to its default.
+/// The changes that one request makes to a group.
+pub(crate) struct GroupConfigChanges<'a> {
+    /// Names and new values. `None` resets a config to its default.
+    pub(crate) configs: Vec<(&'a str, Option<&'a str>)>,
+    /// Whether all other configs are reset.
+    pub(crate) resets_omitted: bool,
+}
+
+/// Sets configs of a group, in order.
 pub(crate) async fn alter_group_configs(
     call: &KafkaRequestContext,
     group: &str,
-    configs: Vec<(&str, Option<&str>)>,
+    GroupConfigChanges { configs, resets_omitted }: GroupConfigChanges<'_>,
     dry_run: bool,
 ) -> Result<(), ApiError> {
     let changes =
         configs.into_iter().map(|(name, value)| (name.to_owned(), value.map(str::to_owned))).collect();
-    call.api.queues.alter_group_config(&call.context, group.to_owned(), changes, dry_run).await
+    if resets_omitted {
+        call.api.queues.replace_group_config(&call.context, group.to_owned(), changes, dry_run).await
+    } else {
+        call.api.queues.alter_group_config(&call.context, group.to_owned(), changes, dry_run).await
+    }
 }

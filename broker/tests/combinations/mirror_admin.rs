@@ -53,6 +53,14 @@ async fn mirror_is_managed_and_diagnosed_over_rest() {
     for request in ["POST mirrors/eu/cancel", "POST mirrors/eu/resync", "DELETE mirrors/eu"] {
         assert_eq!(target.try_send(request, Value::Null).await.1["code"], "ALT-2303", "{request}");
     }
+    for request in [
+        "POST mirrors/eu/resync?topic=",
+        "POST mirrors/eu/switchover?force=",
+        "DELETE mirrors/eu?delete_topics=",
+    ] {
+        let (status, problem) = target.try_send(request, Value::Null).await;
+        assert!(status == 400 && problem.to_string().contains("is empty"), "{request}: {problem}");
+    }
 
     let switchover = async || target.send("POST mirrors/eu/switchover", Value::Null).await;
     poll_until(switchover, |mirror| mirror["state"] == "promoted").await;

@@ -536,3 +536,56 @@ async fn group_is_not_empty_until_its_members_had_time_to_reach_a_new_coordinato
     };
     timeout(TEST_TIMEOUT, deleting).await.expect("timed out waiting for the group to become empty");
 }
+
+/// Replaces the configs of group `g` with `AlterConfigs`, and returns the error code.
+async fn replace_configs(consumer: &mut ShareConsumer, configs: &[(&str, &str)]) -> i16 {
+    let mut body = vec![0, 2, 32, 2, b'g', u8::try_from(configs.len() + 1).unwrap()];
+    for (name, value) in configs {
+        put_string(&mut body, name);
+        put_string(&mut body, value);
+        body.push(0);
+    }
+    body.extend([0, 0, 0]);
+    consumer.client.call(33, 2, &body).await.slice(6..).get_i16()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn config_requests_turn_on_discarding_only_in_automatically_created_queues() {
+    const DLQ: &str = "errors.deadletterqueue.topic.name";
+    let broker = start_with_topic().await;
+    broker.topic("dlq", 1).await;
+    let mut admin = ShareConsumer::connect(&broker, "g", "admin").await;
+    let settings = async || {
+        let queue = wait_for_queue(&broker, |_| true).await;
+        json!(["lease_ms", "max_attempts", "discard"].map(|name| &queue["settings"][name]))
+    };
+    let mut delete_dlq = vec![0, 2, 32, 2, b'g', 2];
+    put_string(&mut delete_dlq, DLQ);
+    delete_dlq.extend([1, 0, 0, 0, 0, 0]);
+    let configs = [
+        ("share.record.lock.duration.ms", "60000"),
+        ("share.auto.offset.reset", "earliest"),
+        (DLQ, "dlq"),
+        (SHARE_DELIVERY_LIMIT.name, "20"),
+    ];
+
+    cli(&broker, "queue create g --topic t --dlq dlq --max-attempts 20 --lease 10s").await;
+    for count in 0..configs.len() {
+        assert_eq!(replace_configs(&mut admin, &configs[..count]).await, 40, "{count} configs");
+    }
+    assert_eq!(admin.client.call(44, 1, &delete_dlq).await.slice(6..).get_i16(), 40);
+    assert_eq!(settings().await, json!([10_000, 20, false]));
+    assert_eq!(replace_configs(&mut admin, &configs).await, 0);
+    assert_eq!(settings().await, json!([60_000, 20, false]));
+
+    cli(&broker, "queue update g --max-attempts 0").await;
+    assert_eq!(admin.client.call(44, 1, &delete_dlq).await.slice(6..).get_i16(), 0);
+    assert_eq!(set_config(&mut admin, DLQ, "").await, 0);
+    assert_eq!(settings().await[2], false);
+
+    cli(&broker, "queue delete g --yes").await;
+    let _member = ShareConsumer::join(&broker, "g", "anna").await;
+    assert_eq!(replace_configs(&mut admin, &configs).await, 0);
+    assert_eq!(replace_configs(&mut admin, &configs[..1]).await, 0);
+    assert_eq!(settings().await, json!([60_000, 5, true]));
+}

@@ -6,6 +6,7 @@ pub(crate) mod cli;
 mod cli_existence_flags;
 mod cli_safeguards;
 mod cli_webhook_subscriptions;
+mod empty_selections;
 mod grpc;
 mod internal_api;
 mod jobs;

@@ -117,7 +117,8 @@ const MAX_ATTEMPTS: QueueField = QueueField {
 const DEAD_LETTERS: QueueField = QueueField {
     get: |queue| queue.dead_letters.clone().unwrap_or_default(),
     set: |queue, value| {
-        queue.discard = value.is_empty();
+        // Kafka has no setting for discarding, so it cannot be turned on for a queue that an operator created.
+        queue.discard = value.is_empty() && (queue.auto_created || queue.discard);
         queue.dead_letters = (!value.is_empty()).then(|| value.to_owned());
     },
 };
@@ -210,6 +211,32 @@ impl GroupConfig {
             };
             if let Some(field) = setting.queue_field {
                 (field.set)(queue, self.value(setting));
+            }
+        }
+        Ok(())
+    }
+
+    /// Like [`Self::alter`], but also resets the settings that `changes` omits.
+    ///
+    /// # Errors
+    /// Also fails if that would change a queue that an operator created, which never had Kafka's defaults.
+    pub fn replace(
+        &mut self,
+        queue: &mut QueueSettings,
+        changes: &[(String, Option<String>)],
+    ) -> Result<(), String> {
+        self.alter(queue, changes)?;
+        let requested = queue.clone();
+        for GroupSetting { name, .. } in GROUP_SETTINGS {
+            if changes.iter().any(|(listed, _)| listed == name) {
+                continue;
+            }
+            self.alter(queue, &[((*name).to_owned(), None)])?;
+            if !queue.auto_created && *queue != requested {
+                return Err(format!(
+                    "the request omits {name}, and would reset it in a queue that an operator created: use \
+                     IncrementalAlterConfigs"
+                ));
             }
         }
         Ok(())

@@ -105,9 +105,10 @@ document! {
 #[schemars(rename = "Choice")]
 #[serde(deny_unknown_fields)]
 struct DeadLetterSelection {
-    /// Select only the dead letters with these IDs.
-    #[serde(default, deserialize_with = "ids")]
-    ids: Vec<String>,
+    /// Select only the dead letters with these IDs. An empty list selects nothing.
+    #[serde(default, deserialize_with = "ids", skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Vec<String>")]
+    ids: Option<Vec<String>>,
     /// Select by reason: `attempts`, `expired` or `rejected`.
     reason: Option<String>,
     /// Select only records with this key.
@@ -131,8 +132,9 @@ document! {
     }
 }
 
-fn ids<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
-    json_body_parser::bounded_list(deserializer, IDS_MAX, "ids")
+/// Rejects null, which is how some languages encode an empty list.
+fn ids<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Vec<String>>, D::Error> {
+    json_body_parser::bounded_list(deserializer, IDS_MAX, "ids").map(Some)
 }
 
 async fn list_topics(req: RestRequest) -> Result<JsonResponse<DeadLetterTopicList>, HttpProblem> {
@@ -144,7 +146,7 @@ async fn list_topics(req: RestRequest) -> Result<JsonResponse<DeadLetterTopicLis
 async fn list_dead_letters(req: RestRequest) -> Result<JsonResponse<DeadLetterPageDocument>, HttpProblem> {
     let text = |name| req.query.text(name).map(str::to_owned);
     let selection = DeadLetterSelection {
-        ids: Vec::new(),
+        ids: None,
         reason: text("reason"),
         key: req.query.text_allow_empty("key").map(str::to_owned),
         from: text("from"),
@@ -185,19 +187,19 @@ async fn list_deprecated(req: RestRequest) -> Result<JsonResponse<DeprecatedDead
 /// Builds the query for the selected dead letters in the `{topic}` of the path.
 fn build_query(req: &RestRequest, selection: DeadLetterSelection) -> Result<DeadLetterQuery, HttpProblem> {
     let time =
-        |text: Option<String>| text.map_or(Ok(0), |text| argument_lookup::parse_timestamp(&req.api, &text));
-    let reason = selection.reason.unwrap_or_default();
+        |text: Option<String>| text.map(|text| argument_lookup::parse_timestamp(&req.api, &text)).transpose();
     // Reject unknown reasons, because a typo would silently match nothing.
-    if !reason.is_empty() && !REASONS.contains(&reason.as_str()) {
-        let message = format!("unknown dead letter reason {}", quote_input(&reason));
+    if let Some(reason) = selection.reason.as_deref().filter(|reason| !REASONS.contains(reason)) {
+        let message = format!("unknown dead letter reason {}", quote_input(reason));
         return Err(HttpProblem::invalid(message, format!("valid reasons: {}", REASONS.join(", "))));
     }
     Ok(DeadLetterQuery {
         topic: req.path_param("topic"),
-        reason,
+        reason: selection.reason.unwrap_or_default(),
         key: selection.key.map(String::into_bytes),
-        from_ms: time(selection.from)?,
-        until_ms: time(selection.until)?,
+        from_ms: time(selection.from)?.unwrap_or(0),
+        // In the query, 0 means unbounded.
+        until_ms: time(selection.until)?.map_or(0, |ms| ms.max(1)),
         ..DeadLetterQuery::default()
     })
 }
@@ -207,7 +209,7 @@ async fn redrive_or_drop(
     mut selection: DeadLetterSelection,
     redrive: bool,
 ) -> Result<JsonResponse<RedriveOrDropResult>, HttpProblem> {
-    let (ids, dry_run) = (std::mem::take(&mut selection.ids), selection.dry_run.unwrap_or(false));
+    let (ids, dry_run) = (selection.ids.take(), selection.dry_run.unwrap_or(false));
     let request = RedriveOrDropRequest { query: build_query(&req, selection)?, ids, redrive, dry_run };
     let count = req.api.queues.settle_dead_letters(&req.context, request).await?;
     Ok(RedriveOrDropResult::from((count, dry_run)).into())

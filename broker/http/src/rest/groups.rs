@@ -290,7 +290,7 @@ struct OffsetResetBody {
     to: String,
     /// Reset only this topic. By default, all of the group's offsets are reset.
     topic: Option<String>,
-    /// Reset only these partitions of the topic.
+    /// Reset only these partitions of the topic. An empty list resets nothing.
     partitions: Option<Vec<u32>>,
     /// Return the new offsets without changing anything.
     dry_run: Option<bool>,
@@ -439,22 +439,27 @@ async fn reset_offsets(
     reset: OffsetResetBody,
 ) -> Result<JsonResponse<OffsetResetResult>, HttpProblem> {
     let to = argument_lookup::parse_reset_target(&req.api, &reset.to)?;
-    let partitions = reset.partitions.unwrap_or_default().into_iter().map(PartitionIndex).collect::<Vec<_>>();
-    if reset.topic.is_none() && !partitions.is_empty() {
+    if reset.topic.is_none() && reset.partitions.is_some() {
         return Err(HttpProblem::invalid(
             "the field `partitions` requires the field `topic`",
             "set `topic` to the name of the topic that the partitions belong to",
         ));
     }
+    // The API reads an empty list as all partitions, so such a request is only authorized and validated.
+    let selects_nothing = reset.partitions.as_ref().is_some_and(Vec::is_empty);
+    let partitions = reset.partitions.into_iter().flatten().map(PartitionIndex).collect();
     let scope = reset.topic.map(|topic| ResetPartitionSelection { topic, partitions });
     let dry_run = reset.dry_run.unwrap_or(false);
     let request = ResetOffsetsRequest {
         group: req.path_param("group"),
         scope: scope.into_iter().collect(),
         target: to,
-        dry_run,
+        dry_run: dry_run || selects_nothing,
     };
-    let moved = req.api.groups.reset_offsets(&req.context, request).await?;
+    let mut moved = req.api.groups.reset_offsets(&req.context, request).await?;
+    if selects_nothing {
+        moved.clear();
+    }
     Ok(OffsetResetResult { offsets: moved.into_iter().map(PartitionResetDocument::from).collect(), dry_run }
         .into())
 }

@@ -20,15 +20,18 @@ const DELETE_PARAMETERS: &[ParameterSpec] = &[ParameterSpec::flag(
     "delete_topics",
     "Also delete the mirrored topics. Required if the mirror has not been promoted by a switchover or \
      failover",
-)];
+)
+.non_empty()];
 const SWITCHOVER_PARAMETERS: &[ParameterSpec] = &[ParameterSpec::flag(
     "force",
     "Switch over even if a named topic is missing, the mirror has no topics, or the source cluster has \
      pending delayed records, which are not copied",
-)];
+)
+.non_empty()];
 const RESYNC_PARAMETERS: &[ParameterSpec] =
     &[ParameterSpec::text("topic", "A topic whose mirroring has stopped (default: all such topics)")
-        .repeated()];
+        .repeated()
+        .non_empty()];
 
 operations! {
     "GET /api/v1/mirrors" "List mirrors" => new(list);

@@ -4,7 +4,6 @@
 use std::collections::BTreeMap;
 
 use api::{Operation, UpdateTopicRequest};
-use engine::metadata::group_config::GROUP_SETTINGS;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
@@ -13,7 +12,7 @@ use super::describe_configs::{
 };
 use crate::admin_batch::{describe_topic, invalid_request, repeated_keys};
 use crate::error_code_mapping;
-use crate::group_configs::alter_group_configs;
+use crate::group_configs::{GroupConfigChanges, alter_group_configs};
 use crate::request_context::{KafkaRequestContext, deduplicate, run_concurrently};
 use crate::topic_config_changes::TopicConfigChanges;
 use crate::topic_configs::{
@@ -92,7 +91,7 @@ async fn alter<C: Send + Sync>(
         &KafkaRequestContext,
         &AlterConfigsResource<C>,
     ) -> Result<Option<TopicConfigChanges>, ApiError>,
-    group_configs: fn(&[C]) -> GroupConfigChanges<'_>,
+    group_configs: fn(&[C]) -> Result<GroupConfigChanges<'_>, ApiError>,
 ) -> Response {
     let (call, dry_run) = (&call, request.validate_only);
     let repeated = &repeated_keys(
@@ -138,21 +137,18 @@ async fn alter<C: Send + Sync>(
     Response { responses, ..Default::default() }
 }
 
-/// The names and new values of a group's configs. `None` resets a config.
-type GroupConfigChanges<'a> = Result<Vec<(&'a str, Option<&'a str>)>, ApiError>;
-
-fn replacement_group_configs(configs: &[AlterableConfig]) -> GroupConfigChanges<'_> {
+fn replacement_group_configs(configs: &[AlterableConfig]) -> Result<GroupConfigChanges<'_>, ApiError> {
     let listed = configs.iter().map(|config| (config.name.as_str(), config.value.as_deref()));
-    Ok(GROUP_SETTINGS.iter().map(|setting| (setting.name, None)).chain(listed).collect())
+    Ok(GroupConfigChanges { configs: listed.collect(), resets_omitted: true })
 }
 
-fn incremental_group_configs(configs: &[IncrementalConfigEntry]) -> GroupConfigChanges<'_> {
+fn incremental_group_configs(configs: &[IncrementalConfigEntry]) -> Result<GroupConfigChanges<'_>, ApiError> {
     let changes = configs.iter().map(|config| match config.config_operation {
         SET => Ok((config.name.as_str(), config.value.as_deref())),
         DELETE => Ok((config.name.as_str(), None)),
         _ => Err(ApiError::new(ErrorCode::InvalidConfig, "a group config can only be set or deleted")),
     });
-    changes.collect()
+    Ok(GroupConfigChanges { configs: changes.collect::<Result<_, _>>()?, resets_omitted: false })
 }
 
 /// Rejects every resource type other than a topic.

@@ -199,7 +199,7 @@ async fn resolve_time_range(
 ) -> Result<(i64, i64), CommandFailure> {
     let client = context.client()?;
     let from = relative_time_resolution::resolve(&client, filter.from).await?.unwrap_or(0);
-    let until = relative_time_resolution::resolve(&client, filter.until).await?.unwrap_or(0);
+    let until = relative_time_resolution::resolve(&client, filter.until).await?.map_or(0, |ms| ms.max(1));
     if until != 0 && from >= until {
         return Err(CommandFailure::usage("--until must be later than --from", "swap the two times"));
     }

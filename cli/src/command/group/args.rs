@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand, ValueEnum};
 use clap_complete::ArgValueCompleter;
 use wire::place::LogPosition;
@@ -166,7 +167,8 @@ pub(crate) struct GroupSeekArgs {
     #[arg(long, value_name = "N", allow_hyphen_values = true, conflicts_with = "to")]
     pub(crate) shift: Option<i64>,
     /// Only these topics, separated by commas [default: all topics that the group reads or has offsets for]
-    #[arg(long, value_name = "TOPIC", value_delimiter = ',', add = ArgValueCompleter::new(completion_candidates::topics))]
+    #[arg(long, value_name = "TOPIC", value_delimiter = ',', value_parser = NonEmptyStringValueParser::new())]
+    #[arg(add = ArgValueCompleter::new(completion_candidates::topics))]
     pub(crate) topic: Vec<String>,
     /// Only these partitions, separated by commas, for example orders/3. Not supported for queues
     #[arg(long, value_name = "TOPIC/N", value_delimiter = ',')]

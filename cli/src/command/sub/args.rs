@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand, ValueEnum};
 use clap_complete::ArgValueCompleter;
 use wire::place::LogPosition;
@@ -225,7 +226,8 @@ pub(crate) struct SubscriptionReplayArgs {
     #[arg(long, value_name = "POSITION", allow_hyphen_values = true)]
     pub(crate) from: LogPosition,
     /// Only these topics, separated by commas [default: all]
-    #[arg(long, value_name = "TOPIC", value_delimiter = ',', add = ArgValueCompleter::new(completion_candidates::topics))]
+    #[arg(long, value_name = "TOPIC", value_delimiter = ',', value_parser = NonEmptyStringValueParser::new())]
+    #[arg(add = ArgValueCompleter::new(completion_candidates::topics))]
     pub(crate) topic: Vec<String>,
     /// Do not ask for confirmation
     #[arg(long, short = 'y')]

@@ -31,8 +31,8 @@ const LARGE_REDRIVE_CONCURRENCY: usize = 4;
 pub struct RedriveOrDropRequest {
     /// Selects the dead letters. Its `limit` and `after` are ignored.
     pub query: DeadLetterQuery,
-    /// Restricts the selection to these ids. Empty selects all that match the query.
-    pub ids: Vec<String>,
+    /// Restricts the selection to these ids. `None` selects all that match the query.
+    pub ids: Option<Vec<String>>,
     /// True to redrive the dead letters, false to drop them.
     pub redrive: bool,
     /// Only count the matching dead letters; change nothing.
@@ -64,8 +64,11 @@ impl QueueLayer {
                 let queue = dlq_queue(
                     self.routing.topic(&self.access.deps().metadata.image(), &request.query.topic)?,
                 );
+                if request.ids.as_ref().is_some_and(Vec::is_empty) {
+                    return Ok(0);
+                }
                 loop {
-                    let page = (request.ids.as_slice(), from, MAX_LIMIT);
+                    let page = (request.ids.as_deref().unwrap_or_default(), from, MAX_LIMIT);
                     let (letters, next) = self.pending_letters(&request.query, page, deadline).await?;
                     // The origin header may be forged, so authorize the write to the topic that it names.
                     for letter in letters.iter().filter(|_| request.redrive) {

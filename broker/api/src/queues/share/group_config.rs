@@ -28,6 +28,9 @@ const MAX_CHANGE_ATTEMPTS: usize = 5;
 /// Edits the settings of a queue. Called again for each attempt.
 type SettingsEdit<'a> = dyn Fn(&MetadataImage, &mut QueueSettings) -> Result<(), ApiError> + Sync + 'a;
 
+/// Applies changes to the settings of a group and of its queue.
+type ConfigEdit = fn(&mut GroupConfig, &mut QueueSettings, &[(String, Option<String>)]) -> Result<(), String>;
+
 impl QueueLayer {
     /// The broker settings that are the defaults of group settings.
     #[must_use]
@@ -94,6 +97,31 @@ impl QueueLayer {
         changes: Vec<(String, Option<String>)>,
         dry_run: bool,
     ) -> BoxFuture<'_, Result<(), ApiError>> {
+        self.edit_group_config(context, group, changes, dry_run, GroupConfig::alter)
+    }
+
+    /// Like [`QueueLayer::alter_group_config`], but also resets the settings that `changes` omits.
+    ///
+    /// # Errors
+    /// Also `InvalidConfig` if that would change a queue that an operator created.
+    pub fn replace_group_config(
+        &self,
+        context: &RequestContext,
+        group: String,
+        changes: Vec<(String, Option<String>)>,
+        dry_run: bool,
+    ) -> BoxFuture<'_, Result<(), ApiError>> {
+        self.edit_group_config(context, group, changes, dry_run, GroupConfig::replace)
+    }
+
+    fn edit_group_config(
+        &self,
+        context: &RequestContext,
+        group: String,
+        changes: Vec<(String, Option<String>)>,
+        dry_run: bool,
+        edit: ConfigEdit,
+    ) -> BoxFuture<'_, Result<(), ApiError>> {
         let admitted = self.access.admit(context, Operation::AlterShareGroupConfig, &[&group]);
         let (deadline, context) = (context.deadline, context.clone());
         self.access.run_admitted(admitted, async move {
@@ -106,7 +134,7 @@ impl QueueLayer {
                 let mut queue = self.current_or_new_queue(&image, &group)?;
                 let (stored, previous) = (image.group_config(&queue.name), queue.settings.clone());
                 let mut config = stored.clone();
-                let altered = config.alter(&mut queue.settings, &changes);
+                let altered = edit(&mut config, &mut queue.settings, &changes);
                 // Below this level, only a queue can store settings. Brokers of the level before it accept the other
                 // share group settings without effect, and programs that set them must keep working.
                 let has_level = image.feature_level >= GROUP_CONFIGS;

@@ -38,7 +38,8 @@ pub(crate) fn settle_dead_letters_request(request: pb::SettleDeadLettersRequest)
         request;
     let key = key.map(Vec::from);
     let query = DeadLetterQuery { topic, reason, key, from_ms, until_ms, ..DeadLetterQuery::default() };
-    RedriveOrDropRequest { query, ids, redrive, dry_run }
+    // Protobuf cannot distinguish an empty list from an absent one.
+    RedriveOrDropRequest { query, ids: (!ids.is_empty()).then_some(ids), redrive, dry_run }
 }
 
 pub(crate) fn scheduled_response(page: ScheduledRecordPage) -> pb::ListScheduledResponse {

@@ -20,6 +20,7 @@ pub(crate) struct ParameterSpec {
     pub(crate) kind: ParameterValueType,
     /// Whether the parameter can be given more than once.
     pub(crate) is_repeatable: bool,
+    allows_empty: bool,
 }
 
 /// The type of a parameter's value.
@@ -35,19 +36,32 @@ impl ParameterSpec {
     pub(crate) const IGNORE_OTHERS: Self = Self::text("*", "Other parameters are ignored");
 
     pub(crate) const fn text(name: &'static str, description: &'static str) -> Self {
-        Self { name, description, kind: ParameterValueType::Text, is_repeatable: false }
+        Self { name, description, kind: ParameterValueType::Text, is_repeatable: false, allows_empty: true }
     }
 
     pub(crate) const fn number(name: &'static str, min: u64, max: u64, description: &'static str) -> Self {
-        Self { name, description, kind: ParameterValueType::Number { min, max }, is_repeatable: false }
+        Self {
+            name,
+            description,
+            kind: ParameterValueType::Number { min, max },
+            is_repeatable: false,
+            allows_empty: true,
+        }
     }
 
     pub(crate) const fn flag(name: &'static str, description: &'static str) -> Self {
-        Self { name, description, kind: ParameterValueType::Flag, is_repeatable: false }
+        Self { name, description, kind: ParameterValueType::Flag, is_repeatable: false, allows_empty: true }
     }
 
     pub(crate) const fn repeated(mut self) -> Self {
         self.is_repeatable = true;
+        self
+    }
+
+    /// Rejects `name=`, which a script sends if its variable is unset. Use it where an absent text or a set flag
+    /// makes the operation destroy more.
+    pub(crate) const fn non_empty(mut self) -> Self {
+        self.allows_empty = false;
         self
     }
 
@@ -98,6 +112,11 @@ impl ValidatedQueryParams {
             if !parameter.is_repeatable && values.iter().any(|(key, _)| *key == parameter.name) {
                 let message = format!("duplicate query parameter {name}");
                 return Err(HttpProblem::invalid(message, "specify the parameter only once"));
+            }
+            let is_bare_flag = matches!(parameter.kind, ParameterValueType::Flag) && !pair.contains('=');
+            if value.is_empty() && !parameter.allows_empty && !is_bare_flag {
+                let message = format!("query parameter {name} is empty");
+                return Err(HttpProblem::invalid(message, "specify a value, or omit the parameter"));
             }
             parameter.check(&value)?;
             values.push((parameter.name, value));

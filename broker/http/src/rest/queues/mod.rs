@@ -222,6 +222,12 @@ pub(crate) async fn seek(
     dry_run: Option<bool>,
 ) -> Result<JsonResponse<QueueSeekResponse>, HttpProblem> {
     let (to, dry_run) = (argument_lookup::parse_reset_target(&req.api, &to)?, dry_run.unwrap_or(false));
+    if topic.as_deref() == Some("") {
+        return Err(HttpProblem::invalid(
+            "the field `topic` is empty",
+            "name a topic, or omit the field to select all topics",
+        ));
+    }
     let (name, topic) = (resolve_name(&req).await?, topic.unwrap_or_default());
     let request = SeekQueueRequest { name, topic, to, dry_run };
     let results = req.api.queues.seek_queue(&req.context, request).await?;
