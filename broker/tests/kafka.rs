@@ -9,6 +9,7 @@ mod level_12;
 mod member_ids;
 mod moved_applications;
 mod record_errors;
+mod reused_sequences;
 pub mod share_consumer;
 mod share_groups;
 pub mod topic_admin;

@@ -52,6 +52,7 @@ mod filter_records;
 mod lz4_frame;
 mod marker;
 mod null;
+mod portable_encoding;
 mod recompress;
 mod record_iter;
 mod reuse_pool;
@@ -80,6 +81,7 @@ pub use filter_records::{
 };
 pub use marker::{CommitStamp, Marker, commit_marker, marker, read_marker};
 pub use null::{is_null, null};
+pub use portable_encoding::with_portable_framing;
 pub use record_iter::RecordView;
 pub use stray_producer_fields::clear_stray_producer_fields;
 pub use validate_without_decompress::validate_batch;

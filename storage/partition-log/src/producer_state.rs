@@ -330,6 +330,17 @@ impl ProducerStateTable {
         }
     }
 
+    /// Ends a producer's conflict if its newest batch, which has `stamp`, directly follows the one before. Older
+    /// batches are forgotten, because new records can still reuse their sequence numbers.
+    pub fn resolve_conflict(&mut self, stamp: &ProducerStamp) {
+        if let Some(entry) = self.get_mut(stamp.id)
+            && let [.., previous, newest] = *entry.batches
+            && stamp.first_sequence == increment_sequence(previous.last_sequence)
+        {
+            (entry.has_conflict, entry.batches) = (false, vec![previous, newest].into());
+        }
+    }
+
     fn get_mut(&mut self, producer: ProducerId) -> Option<&mut ProducerEntry> {
         // `chunk_mut` would create an empty chunk for an unknown producer.
         self.get(producer.0)?;

@@ -7,6 +7,7 @@ use super::batch_header::{BatchHeader, MAX_TIMESTAMP_POS, seal};
 use super::compression_codecs::decompress_block;
 use super::compression_type::Compression;
 use super::error::RecordError;
+use super::portable_encoding::{has_overlong_varint, shorten_varints};
 use super::record_iter::{RecordView, for_each_record};
 use super::validate_without_decompress::{check_count_plausible, check_envelope};
 use crate::limits::INFLATED_BYTES_MAX;
@@ -15,8 +16,8 @@ use crate::limits::INFLATED_BYTES_MAX;
 /// would. [`decode_records`](super::decode_records) with the default limits can decode every batch that
 /// passes.
 ///
-/// Some encoders leave the header's max timestamp at 0 or −1. Like Kafka, this function corrects it, which is
-/// the only case in which the batch is copied.
+/// Some encoders leave the header's max timestamp at 0 or −1. Like Kafka, this function corrects it. It also
+/// shortens integers that are too long for Java. Only in these cases is the batch copied.
 ///
 /// The cost is one pass over the records. A compressed batch is decompressed to at most 16 MiB, and at most
 /// [`inflate_limit`](super::inflate_limit).
@@ -92,11 +93,17 @@ pub fn admit_and_inspect(
             &decompressed
         }
     };
-    let max_timestamp = match visit {
-        Some(visit) => max_record_timestamp(&header, records, visit)?,
-        None => max_record_timestamp(&header, records, |_| {})?,
+    let (max_timestamp, has_overlong) = match visit {
+        Some(visit) => scan_records(&header, records, visit)?,
+        None => scan_records(&header, records, |_| {})?,
     };
     inspect(records);
+    let (header, batch) = if has_overlong {
+        let shortened = shorten_varints(&header, &batch, records)?;
+        (BatchHeader::parse(&shortened)?, shortened)
+    } else {
+        (header, batch)
+    };
     // With log append time, the header's timestamp applies to every record, so there is nothing to compare it
     // with.
     if header.has_append_time() || max_timestamp == header.max_timestamp {
@@ -108,17 +115,18 @@ pub fn admit_and_inspect(
     Ok((BatchHeader::parse(&corrected)?, corrected.into()))
 }
 
-/// Validates every record and returns the largest timestamp.
-fn max_record_timestamp(
+/// Validates every record. Returns the largest timestamp, and whether any record has an overlong integer.
+fn scan_records(
     header: &BatchHeader,
     records: &[u8],
     mut visit: impl FnMut(&RecordView<'_>),
-) -> Result<i64, RecordError> {
-    let mut max_timestamp = i64::MIN;
+) -> Result<(i64, bool), RecordError> {
+    let (mut max_timestamp, mut has_overlong) = (i64::MIN, false);
     for_each_record(header, records, |record| {
         max_timestamp = max_timestamp.max(record.timestamp_ms(header));
+        has_overlong |= has_overlong_varint(&record);
         visit(&record);
         Ok(())
     })?;
-    Ok(max_timestamp)
+    Ok((max_timestamp, has_overlong))
 }

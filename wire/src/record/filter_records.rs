@@ -278,7 +278,7 @@ pub fn recompress_batch(batch: &[u8], max_bytes: usize) -> Result<Bytes, RecordE
 }
 
 /// Compresses the records after the header if that makes them smaller, and sets the header's codec.
-fn compress_records(batch: &mut Vec<u8>, compression: Compression) -> Result<(), RecordError> {
+pub(super) fn compress_records(batch: &mut Vec<u8>, compression: Compression) -> Result<(), RecordError> {
     batch[CRC_START + 1] &= !ATTRIBUTE_COMPRESSION.to_be_bytes()[1];
     if compression == Compression::None {
         return Ok(());
@@ -292,7 +292,7 @@ fn compress_records(batch: &mut Vec<u8>, compression: Compression) -> Result<(),
 }
 
 /// Writes the batch length and the checksum.
-fn finalize_batch(mut batch: Vec<u8>) -> Result<Bytes, RecordError> {
+pub(super) fn finalize_batch(mut batch: Vec<u8>) -> Result<Bytes, RecordError> {
     let length = i32::try_from(batch.len() - 12).map_err(|_| RecordError::TooLarge)?;
     batch[8..12].copy_from_slice(&length.to_be_bytes());
     seal(&mut batch);

@@ -22,6 +22,11 @@ const UNCOMPRESSED_BLOCK: u32 = 1 << 31;
 /// A block does not declare its decompressed size. It first gets this multiple of its size as space, and the space
 /// grows by the same factor until the block fits.
 const GROWTH_FACTOR: usize = 8;
+const MIN_MATCH_BYTES: usize = 4;
+/// The block format requires this many literals after the last match.
+const MIN_FINAL_LITERALS: usize = 5;
+/// The block format requires this many bytes from the start of the last match to the end of the output.
+const MIN_LAST_MATCH_DISTANCE: usize = 12;
 
 struct FrameDescriptor {
     flags: u8,
@@ -121,6 +126,52 @@ fn decompress_block(
             Err(error) => return Err(DecompressionError::invalid(error)),
         }
     }
+}
+
+/// Takes input that [`decompress`] accepts. Returns `None` unless it is exactly one complete frame of independent,
+/// non-empty blocks, which is what both Java and librdkafka can read.
+pub(super) fn check_portable(mut input: &[u8]) -> Option<()> {
+    input.strip_prefix(&MAGIC.to_le_bytes())?;
+    let frame = FrameDescriptor::read(&mut input).ok().filter(|frame| frame.has(INDEPENDENT_BLOCKS))?;
+    let checksum_len = |flag| if frame.has(flag) { size_of::<u32>() } else { 0 };
+    loop {
+        let size = u32::from_le_bytes(take(&mut input).ok()?);
+        if size == 0 {
+            return (input.len() == checksum_len(CONTENT_CHECKSUM)).then_some(());
+        }
+        let block =
+            input.split_off(..(size & !UNCOMPRESSED_BLOCK) as usize).filter(|block| !block.is_empty())?;
+        if size & UNCOMPRESSED_BLOCK == 0 {
+            check_block_end(block)?;
+        }
+        input.split_off(..checksum_len(BLOCK_CHECKSUMS))?;
+    }
+}
+
+/// Returns `None` if a block has no output, or a match too close to its end. Unlike `lz4_flex`, liblz4 rejects that.
+fn check_block_end(mut block: &[u8]) -> Option<()> {
+    let mut last_match = None;
+    loop {
+        let token = *block.split_off_first()?;
+        let literals = take_length(token >> 4, &mut block)?;
+        if literals == block.len() {
+            let is_far_enough =
+                |len| literals >= MIN_FINAL_LITERALS && len + literals >= MIN_LAST_MATCH_DISTANCE;
+            return last_match.map_or(literals > 0, is_far_enough).then_some(());
+        }
+        block = block.get(literals + size_of::<u16>()..)?;
+        last_match = Some(MIN_MATCH_BYTES + take_length(token & 0xf, &mut block)?);
+    }
+}
+
+/// Reads the rest of a length that starts in one half of a token.
+fn take_length(nibble: u8, block: &mut &[u8]) -> Option<usize> {
+    let (mut length, mut continues) = (usize::from(nibble), nibble == 0xf);
+    while continues {
+        let byte = *block.split_off_first()?;
+        (length, continues) = (length + usize::from(byte), byte == u8::MAX);
+    }
+    Some(length)
 }
 
 fn checksum(bytes: &[u8]) -> [u8; 4] {

@@ -6,7 +6,7 @@
 //! The broker recompresses a Kafka batch that decompresses to more than 1 MiB and over 100 times its size. It
 //! also recompresses a zstd batch that has a window above 8 MiB, has several frames, or decompresses to more
 //! than 8 MiB. For any other zstd batch that is larger than its declared window, it only raises the window in
-//! the frame header.
+//! the frame header. Finally, it recompresses the [framings that stop some consumers](super::portable_encoding).
 
 use super::compression_codecs::{compress_block, inflate_limit};
 use super::compression_type::Compression;
@@ -15,7 +15,7 @@ use super::zstd_contexts::SINGLE_SEGMENT;
 use crate::limits::INFLATE_RATIO_MAX;
 
 /// The length of a gzip header without optional fields (RFC 1952).
-const GZIP_HEADER_LEN: usize = 10;
+pub(super) const GZIP_HEADER_LEN: usize = 10;
 /// A stored block without data (RFC 1951, section 3.2.4).
 const EMPTY_DEFLATE_BLOCK: &[u8] = &[0, 0, 0, 0xff, 0xff];
 /// A raw block without data (RFC 8878, section 3.1.1.2).

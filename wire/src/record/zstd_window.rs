@@ -4,7 +4,7 @@
 //! In a frame that fits into its window, no such reference is possible.
 
 use bytes::Bytes;
-use zstd::zstd_safe::{MAGICNUMBER, find_frame_compressed_size};
+use zstd::zstd_safe::{MAGICNUMBER, find_frame_compressed_size, get_frame_content_size};
 
 use super::BATCH_HEADER_LEN;
 use super::batch_header::{BatchHeader, seal};
@@ -30,6 +30,10 @@ pub fn widen_zstd_window(
     let frame = batch.get(BATCH_HEADER_LEN..)?;
     if !frame.starts_with(&MAGICNUMBER.to_le_bytes()) || find_frame_compressed_size(frame) != Ok(frame.len())
     {
+        return None;
+    }
+    // Our decoder misses an overstated content size if the last block is empty.
+    if get_frame_content_size(frame).ok()?.is_some_and(|size| size != decompressed_len as u64) {
         return None;
     }
     // The window also limits the compressed size of a block.

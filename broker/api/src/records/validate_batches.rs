@@ -9,7 +9,7 @@ use wire::error_code::ErrorCode;
 use wire::limits::{BATCH_BYTES_MAX, INFLATED_BYTES_MAX, INFLATED_REQUEST_BYTES_MAX};
 use wire::record::{
     BATCH_HEADER_LEN, BatchHeader, Compression, DecompressedBatch, RecordError, RecordView,
-    admit_and_inspect, decompress_batch, recompress_batch, seal, split_batches, widen_zstd_window,
+    admit_and_inspect, decompress_batch, recompress_batch, seal, split_batches, with_portable_framing,
 };
 use zstd::zstd_safe::CParameter;
 
@@ -112,7 +112,7 @@ fn admit(
             Ok(check(recompress(checks.topic, &batch, decompress_budget)?, decompress_budget)?)
         })?,
         (Ok((header, batch)), Some(_)) => {
-            match widen_zstd_window(header, &batch, initial_budget - *decompress_budget) {
+            match with_portable_framing(header, &batch, initial_budget - *decompress_budget) {
                 Some(widened) => widened,
                 None => run_blocking_in_place(|| recompress(checks.topic, &batch, &mut { initial_budget }))?,
             }
@@ -123,7 +123,7 @@ fn admit(
     Ok((admitted, checksum))
 }
 
-/// Converts a batch that Kafka accepts, but whose compression ratio or window Altair's readers reject.
+/// Converts a batch whose compression ratio, window or framing some consumers reject.
 fn recompress(topic: &Topic, batch: &[u8], decompress_budget: &mut usize) -> Result<ParsedBatch, ApiError> {
     let max_bytes = INFLATED_BYTES_MAX.min(*decompress_budget);
     let convert = || {
@@ -138,12 +138,12 @@ fn recompress(topic: &Topic, batch: &[u8], decompress_budget: &mut usize) -> Res
     convert().inspect_err(|_| *decompress_budget -= max_bytes)
 }
 
-/// Like [`recompress_batch`], but retries a zstd batch that has become too large for some brokers. The default window
-/// misses distant repetitions that the producer's window covered.
+/// Like [`recompress_batch`], but retries a zstd or LZ4 batch that has become too large for some brokers. The default
+/// window misses distant repetitions that the producer's window covered.
 pub(crate) fn recompress_compactly(batch: &[u8], max_bytes: usize) -> Result<Bytes, RecordError> {
     let converted = recompress_batch(batch, max_bytes)?;
     if converted.len() <= batch.len().max(BASELINE_BATCH_BYTES_MAX as usize)
-        || BatchHeader::parse(batch)?.compression()? != Compression::Zstd
+        || !matches!(BatchHeader::parse(batch)?.compression()?, Compression::Zstd | Compression::Lz4)
     {
         return Ok(converted);
     }
@@ -308,6 +308,22 @@ mod tests {
             assert_eq!(validate_batch(stored).unwrap(), *header);
             assert_eq!(zstd::decode_all(&stored[BATCH_HEADER_LEN..]).unwrap(), records);
         }
+    }
+
+    #[test]
+    fn lz4_frame_with_padding_is_recompressed() {
+        let mut builder = RecordBatchBuilder::new(Compression::Lz4).producer(ProducerId(1), 0, 0);
+        builder.push(5, None, Some(&[7; 5000]), &[]);
+        let ordinary = builder.build().unwrap();
+        let mut padded = [&ordinary[..], &[0]].concat();
+        // The low byte of the batch length.
+        padded[11] += 1;
+        seal(&mut padded);
+        let topic = topic_with_limit(TIMESTAMP_AFTER_MAX, 10);
+        let checks = RecordChecks::with_key_check_only(&topic);
+        let (batches, checksums) =
+            validate_batches(padded.into(), &mut { INFLATED_BYTES_MAX }, &checks, None).unwrap();
+        assert_eq!((&batches[0].1, checksums[0]), (&ordinary, ContentChecksum::from_batch(&ordinary)));
     }
 
     #[test]

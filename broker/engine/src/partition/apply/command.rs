@@ -48,6 +48,8 @@ const FLAG_KEEP_IDLE_PRODUCERS: u16 = 1;
 const FLAG_CHECKSUMS: u16 = 2;
 /// Header flag that encodes `has_sdk_kinds` of a [`Command::Copy`].
 const FLAG_SDK_KINDS: u16 = 4;
+/// Header flags of a [`Command::AppendWithChecksums`] with `bounds_conflicts`.
+const FLAGS_BOUNDED_CONFLICTS: u16 = FLAG_CHECKSUMS | 8;
 
 /// A decoded Raft entry body of a partition.
 ///
@@ -55,7 +57,7 @@ const FLAG_SDK_KINDS: u16 = 4;
 /// |---|---|---|
 /// | 0 | 1 | version = 1 |
 /// | 1 | 1 | kind: 1 append, 2 set log start, 3 expire producers, 4 queues, 5 set initial offset, 6 adopt producer, 7 compact, 8 transactions, 9 expire internal keys, 10 append at, 11 set write mode, 12 copy, 13 tiering |
-/// | 2 | 2 | flags of an append: 1 = [`IdleProducerAction::Keep`], 2 = with checksums; of a copy: 4 = with SDK kinds |
+/// | 2 | 2 | flags of an append: 1 = [`IdleProducerAction::Keep`], 2 = with checksums, 10 = also with bounded conflicts; of a copy: 4 = with SDK kinds |
 /// | 4 | 8 | time_ms i64: cluster time of the proposal |
 /// | 12 | 4 | item count |
 /// | 16 | … | count × (length u32, bytes) |
@@ -89,6 +91,8 @@ pub enum Command {
     AppendWithChecksums {
         /// Cluster time of the proposal, in Unix milliseconds.
         time_ms: i64,
+        /// Whether a batch in sequence ends a conflict, and late copies are rejected. Requires feature level 16.
+        bounds_conflicts: bool,
         /// The content checksum of each batch.
         checksums: Vec<Option<ContentChecksum>>,
         /// One RecordBatch v2 each, validated before the proposal.
@@ -265,8 +269,8 @@ impl Command {
             Self::Append { time_ms, idle_policy, batches } => {
                 encode_append(*time_ms, *idle_policy, batches).body
             }
-            Self::AppendWithChecksums { time_ms, checksums, batches } => {
-                encode_append_with_checksums(*time_ms, checksums, batches).body
+            Self::AppendWithChecksums { time_ms, bounds_conflicts, checksums, batches } => {
+                encode_append_with_checksums(*time_ms, *bounds_conflicts, checksums, batches).body
             }
             Self::AppendAt { time_ms, offset, batches } => encode_append_at(*time_ms, *offset, batches).body,
             Self::SetWriteMode { time_ms, mode, generation } => {
@@ -332,14 +336,18 @@ impl Command {
         let flags = u16::from_le_bytes([f0, f1]);
         let idle_policy = match (flags, kind) {
             (0, _) | (FLAG_SDK_KINDS, KIND_COPY) => IdleProducerAction::Expire,
-            (FLAG_KEEP_IDLE_PRODUCERS | FLAG_CHECKSUMS, KIND_APPEND) => IdleProducerAction::Keep,
+            (FLAG_KEEP_IDLE_PRODUCERS | FLAG_CHECKSUMS | FLAGS_BOUNDED_CONFLICTS, KIND_APPEND) => {
+                IdleProducerAction::Keep
+            }
             _ => return Err(CommandDecodeError::Flags(flags)),
         };
         let time_ms = i64::from_le_bytes([t0, t1, t2, t3, t4, t5, t6, t7]);
         let count = u32::from_le_bytes([c0, c1, c2, c3]);
         let batches = split_items(body, count)?;
         match kind {
-            KIND_APPEND if flags == FLAG_CHECKSUMS => decode_append_with_checksums(time_ms, &batches),
+            KIND_APPEND if flags & FLAG_CHECKSUMS != 0 => {
+                decode_append_with_checksums(time_ms, flags, &batches)
+            }
             KIND_APPEND => Ok(Self::Append { time_ms, idle_policy, batches }),
             KIND_APPEND_AT => {
                 let (offset, batches) = batches.split_at_checked(1).ok_or(CommandDecodeError::Malformed)?;
@@ -398,14 +406,19 @@ impl Command {
     }
 }
 
-fn decode_append_with_checksums(time_ms: i64, items: &[Bytes]) -> Result<Command, CommandDecodeError> {
+fn decode_append_with_checksums(
+    time_ms: i64,
+    flags: u16,
+    items: &[Bytes],
+) -> Result<Command, CommandDecodeError> {
     let (first, batches) = items.split_first().ok_or(CommandDecodeError::Malformed)?;
     if first.len() != batches.len() * size_of::<u32>() {
         return Err(CommandDecodeError::Malformed);
     }
     let bits = first.as_chunks().0.iter().copied().map(u32::from_le_bytes);
     let checksums = bits.map(ContentChecksum::from_entry_bits).collect();
-    Ok(Command::AppendWithChecksums { time_ms, checksums, batches: batches.to_vec() })
+    let bounds_conflicts = flags == FLAGS_BOUNDED_CONFLICTS;
+    Ok(Command::AppendWithChecksums { time_ms, bounds_conflicts, checksums, batches: batches.to_vec() })
 }
 
 fn decode_copy(time_ms: i64, has_sdk_kinds: bool, items: &[Bytes]) -> Result<Command, CommandDecodeError> {
@@ -456,12 +469,14 @@ pub(crate) fn encode_append(time_ms: i64, idle_policy: IdleProducerAction, batch
 /// Like [`encode_append`], for [`Command::AppendWithChecksums`].
 pub(crate) fn encode_append_with_checksums(
     time_ms: i64,
+    bounds_conflicts: bool,
     checksums: &[Option<ContentChecksum>],
     batches: &[Bytes],
 ) -> EntryData {
     let bits = checksums.iter().map(|checksum| checksum.map_or(0, ContentChecksum::to_entry_bits));
     let first: Bytes = bits.flat_map(u32::to_le_bytes).collect();
-    encode_batch_items(KIND_APPEND, FLAG_CHECKSUMS, time_ms, &[&[first], batches].concat())
+    let flags = if bounds_conflicts { FLAGS_BOUNDED_CONFLICTS } else { FLAG_CHECKSUMS };
+    encode_batch_items(KIND_APPEND, flags, time_ms, &[&[first], batches].concat())
 }
 
 /// Like [`encode_append`], for [`Command::AppendAt`].
@@ -481,7 +496,7 @@ fn encode_batch_items(kind: u8, flags: u16, time_ms: i64, batches: &[Bytes]) -> 
         body.put_slice(&length);
         body.put_slice(batch);
         crc = crc32c::crc32c_append(crc, &length);
-        let is_batch = index > 0 || flags != FLAG_CHECKSUMS;
+        let is_batch = index > 0 || flags & FLAG_CHECKSUMS == 0;
         crc = match batch.split_first_chunk().filter(|_| is_batch) {
             Some((header, records)) => append_checksum(crc, header, records),
             None => crc32c::crc32c_append(crc, batch),
@@ -531,263 +546,4 @@ fn split_items(body: &Bytes, count: u32) -> Result<Vec<Bytes>, CommandDecodeErro
 }
 
 #[cfg(test)]
-mod tests {
-    use partition_log::{AppendTimeRange, RemoteSegment};
-    use proptest::prelude::*;
-    use wire::record::{Compression, RecordBatchBuilder};
-
-    use super::*;
-
-    #[test]
-    fn append_matches_golden_bytes() {
-        let command = Command::Append {
-            time_ms: 0x0102_0304_0506_0708,
-            idle_policy: IdleProducerAction::Expire,
-            batches: vec![Bytes::from_static(b"ab"), Bytes::from_static(b"c")],
-        };
-        let golden =
-            [1, 1, 0, 0, 8, 7, 6, 5, 4, 3, 2, 1, 2, 0, 0, 0, 2, 0, 0, 0, b'a', b'b', 1, 0, 0, 0, b'c'];
-        assert_eq!(command.encode().as_ref(), golden);
-        assert_eq!(Command::decode(&Bytes::copy_from_slice(&golden)), Ok(command));
-    }
-
-    #[test]
-    fn append_with_checksums_matches_golden_bytes_and_its_crc() {
-        let (checksum, batch) = (ContentChecksum::from_bits(0x8403_0201), Bytes::from_static(b"a"));
-        let (checksums, batches) = (vec![checksum, None], vec![batch.clone(); 2]);
-        let command = Command::AppendWithChecksums { time_ms: 1, checksums, batches };
-        let mut golden = vec![1, 1, 2, 0, 1, 0, 0, 0, 0, 0, 0, 0, 3, 0, 0, 0];
-        golden.extend([8, 0, 0, 0, 1, 2, 3, 0x84, 0, 0, 0, 0, 1, 0, 0, 0, b'a', 1, 0, 0, 0, b'a']);
-        assert_eq!(command.encode().as_ref(), golden);
-        assert_eq!(Command::decode(&Bytes::from(golden)), Ok(command));
-        let too_many = encode_append_with_checksums(1, &[checksum; 2_000], &[batch]);
-        assert_eq!(too_many.crc, Some(crc32c::crc32c(&too_many.body)));
-        assert_eq!(Command::decode(&too_many.body), Err(CommandDecodeError::Malformed));
-    }
-
-    #[test]
-    fn append_at_matches_golden_bytes_and_requires_its_offset() {
-        let command =
-            Command::AppendAt { time_ms: 1, offset: Offset(258), batches: vec![Bytes::from_static(b"ab")] };
-        let mut golden = vec![1, 10, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0];
-        golden.extend([8, 0, 0, 0, 2, 1, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0, b'a', b'b']);
-        assert_eq!(command.encode().as_ref(), golden);
-        assert_eq!(Command::decode(&Bytes::from(golden)), Ok(command));
-        let without_offset = encode_header(KIND_APPEND_AT, 0, 1, 0, 0).freeze();
-        assert_eq!(Command::decode(&without_offset), Err(CommandDecodeError::Malformed));
-    }
-
-    #[test]
-    fn mirror_commands_match_golden_bytes() {
-        let command = Command::SetWriteMode { time_ms: 1, mode: WriteMode::Mirroring, generation: 258 };
-        let mut golden = vec![1, 11, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0];
-        golden.extend([9, 0, 0, 0, 2, 2, 1, 0, 0, 0, 0, 0, 0]);
-        assert_eq!(command.encode().as_ref(), golden);
-        assert_eq!(Command::decode(&Bytes::from(golden.clone())), Ok(command));
-        golden[20] = 3;
-        assert_eq!(Command::decode(&Bytes::from(golden)), Err(CommandDecodeError::Malformed));
-
-        let (offset, log_start, batches) = (Offset(4), Offset(5), vec![Bytes::from_static(b"ab")]);
-        let copy = |has_sdk_kinds| Command::Copy {
-            time_ms: 1,
-            generation: 3,
-            offset,
-            log_start,
-            has_sdk_kinds,
-            batches: batches.clone(),
-        };
-        let mut golden = vec![1, 12, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0, 24, 0, 0, 0];
-        golden.extend([3, 0, 0, 0, 0, 0, 0, 0, 4, 0, 0, 0, 0, 0, 0, 0, 5, 0, 0, 0, 0, 0, 0, 0]);
-        golden.extend([2, 0, 0, 0, b'a', b'b']);
-        for (flags, command) in [(0, copy(false)), (4, copy(true))] {
-            golden[2] = flags;
-            assert_eq!(command.encode().as_ref(), golden);
-            assert_eq!(Command::decode(&Bytes::from(golden.clone())), Ok(command));
-        }
-    }
-
-    #[test]
-    fn tiering_commands_match_golden_bytes_and_reject_other_lengths() {
-        let segment = RemoteSegment {
-            base: Offset(2),
-            next: Offset(3),
-            size_bytes: 4,
-            max_timestamp: -5,
-            append_times: AppendTimeRange { first_ms: 6, last_ms: 7 },
-            upload_id: 8,
-            index_crc: 9,
-        };
-        let add = [vec![1], [258, 2, 3, 4, -5, 6, 7, 8].map(i64::to_le_bytes).concat(), vec![9, 0, 0, 0]];
-        let discard = TieringChange::DiscardRemoteSegments { revision: 258, log_start: Offset(3) };
-        for (change, item) in [
-            (TieringChange::AddRemoteSegment { revision: 258, segment }, add.concat()),
-            (TieringChange::SetLocalStart(Offset(258)), vec![2, 2, 1, 0, 0, 0, 0, 0, 0]),
-            (TieringChange::FenceUploads, vec![3]),
-            (discard, vec![4, 2, 1, 0, 0, 0, 0, 0, 0, 3, 0, 0, 0, 0, 0, 0, 0]),
-        ] {
-            let mut golden: Vec<u8> = vec![1, 13, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0];
-            golden.extend([u8::try_from(item.len()).unwrap(), 0, 0, 0]);
-            golden.extend_from_slice(&item);
-            let command = Command::Tiering { time_ms: 1, change };
-            assert_eq!(command.encode().as_ref(), golden);
-            assert_eq!(Command::decode(&Bytes::from(golden)), Ok(command));
-            for len in (0..80).filter(|len| *len != item.len()) {
-                let mut resized = item.clone();
-                resized.resize(len, 0);
-                let body = encode_item(KIND_TIERING, 1, &resized);
-                assert_eq!(Command::decode(&body), Err(CommandDecodeError::Malformed));
-            }
-        }
-    }
-
-    #[test]
-    fn keep_idle_producers_flag_is_valid_only_on_append() {
-        let command =
-            Command::Append { time_ms: 1, idle_policy: IdleProducerAction::Keep, batches: Vec::new() };
-        let golden = [1, 1, 1, 0, 1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
-        assert_eq!(command.encode().as_ref(), golden);
-        assert_eq!(Command::decode(&Bytes::copy_from_slice(&golden)), Ok(command));
-        let mut other = Command::SetLogStart { time_ms: 1, log_start: Offset(1) }.encode().to_vec();
-        other[2] = 1;
-        assert_eq!(Command::decode(&Bytes::from(other)), Err(CommandDecodeError::Flags(1)));
-    }
-
-    #[test]
-    fn append_checksum_matches_encoded_body() {
-        let batch = |size: usize| {
-            let mut builder = RecordBatchBuilder::new(Compression::None);
-            builder.push(5, Some(b"key"), Some(&vec![7; size]), &[]);
-            builder.build().expect("batch should build")
-        };
-        let data = encode_append(
-            1_700_000_000_000,
-            IdleProducerAction::Keep,
-            &[batch(100), batch(100_000), Bytes::from_static(b"x")],
-        );
-        assert_eq!(data.crc, Some(crc32c::crc32c(&data.body)));
-    }
-
-    #[test]
-    fn set_log_start_matches_golden_bytes() {
-        let command = Command::SetLogStart { time_ms: 1, log_start: Offset(258) };
-        let golden = [1, 2, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 8, 0, 0, 0, 2, 1, 0, 0, 0, 0, 0, 0];
-        assert_eq!(command.encode().as_ref(), golden);
-        assert_eq!(Command::decode(&Bytes::copy_from_slice(&golden)), Ok(command));
-    }
-
-    #[test]
-    fn compact_matches_golden_bytes() {
-        let target = CompactionBounds { end: Offset(3), tombstone_end: Offset(2) };
-        let command = Command::Compact { time_ms: 4, target, completed_by_all: Offset(258) };
-        let golden = [
-            &[1, 7, 0, 0, 4, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 24, 0, 0, 0][..],
-            &[3, 0, 0, 0, 0, 0, 0, 0],
-            &[2, 0, 0, 0, 0, 0, 0, 0],
-            &[2, 1, 0, 0, 0, 0, 0, 0],
-        ]
-        .concat();
-        assert_eq!(command.encode().as_ref(), golden);
-        assert_eq!(Command::decode(&Bytes::from(golden)), Ok(command));
-    }
-
-    #[test]
-    fn expire_internal_keys_matches_golden_bytes() {
-        let command = Command::ExpireInternalKeys { time_ms: 1, before_ms: 2 };
-        let golden = [1, 9, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 8, 0, 0, 0, 2, 0, 0, 0, 0, 0, 0, 0];
-        assert_eq!(command.encode().as_ref(), golden);
-        assert_eq!(Command::decode(&Bytes::copy_from_slice(&golden)), Ok(command));
-    }
-
-    #[test]
-    fn expire_producers_matches_golden_bytes() {
-        let command = Command::ExpireProducers { time_ms: 1, before_ms: -2 };
-        let golden = [
-            1, 3, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 8, 0, 0, 0, 254, 255, 255, 255, 255, 255, 255,
-            255,
-        ];
-        assert_eq!(command.encode().as_ref(), golden);
-        assert_eq!(Command::decode(&Bytes::copy_from_slice(&golden)), Ok(command));
-    }
-
-    #[test]
-    fn set_initial_offset_matches_golden_bytes() {
-        let command = Command::SetInitialOffset { time_ms: 1, offset: Offset(258) };
-        let golden = [1, 5, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 8, 0, 0, 0, 2, 1, 0, 0, 0, 0, 0, 0];
-        assert_eq!(command.encode().as_ref(), golden);
-        assert_eq!(Command::decode(&Bytes::copy_from_slice(&golden)), Ok(command));
-    }
-
-    #[test]
-    fn adopt_producer_matches_golden_bytes() {
-        let command =
-            Command::AdoptProducer { time_ms: 1, producer: ProducerId(258), epoch: 3, next_sequence: 4 };
-        let mut golden = vec![1, 6, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 14, 0, 0, 0];
-        golden.extend([2, 1, 0, 0, 0, 0, 0, 0, 3, 0, 4, 0, 0, 0]);
-        assert_eq!(command.encode().as_ref(), golden);
-        assert_eq!(Command::decode(&Bytes::from(golden)), Ok(command));
-    }
-
-    #[test]
-    fn queues_command_matches_golden_bytes() {
-        let command = Command::Queues { time_ms: 1, changes: Bytes::from_static(b"abc") };
-        let golden = [1, 4, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 3, 0, 0, 0, b'a', b'b', b'c'];
-        assert_eq!(command.encode().as_ref(), golden);
-        assert_eq!(Command::decode(&Bytes::copy_from_slice(&golden)), Ok(command));
-    }
-
-    #[test]
-    fn transactions_command_matches_golden_bytes() {
-        let command = Command::Transactions { time_ms: 1, changes: Bytes::from_static(b"abc") };
-        let golden = [1, 8, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 3, 0, 0, 0, b'a', b'b', b'c'];
-        assert_eq!(command.encode().as_ref(), golden);
-        assert_eq!(Command::decode(&Bytes::copy_from_slice(&golden)), Ok(command));
-    }
-
-    #[test]
-    fn oversized_item_count_is_rejected_before_allocation() {
-        let mut body =
-            Command::Append { time_ms: 0, idle_policy: IdleProducerAction::Expire, batches: Vec::new() }
-                .encode()
-                .to_vec();
-        body[12..16].copy_from_slice(&u32::MAX.to_le_bytes());
-        assert!(matches!(Command::decode(&Bytes::from(body)), Err(CommandDecodeError::Truncated { .. })));
-    }
-
-    #[test]
-    fn newer_version_is_reported_in_error() {
-        let mut body = Command::SetLogStart { time_ms: 0, log_start: Offset(1) }.encode().to_vec();
-        body[0] = 2;
-        assert_eq!(Command::decode(&Bytes::from(body)), Err(CommandDecodeError::Version(2)));
-    }
-
-    proptest! {
-        #[test]
-        fn decoding_random_bytes_never_panics(body in proptest::collection::vec(any::<u8>(), 0..256)) {
-            drop(Command::decode(&Bytes::from(body)));
-        }
-
-        #[test]
-        fn decoding_corrupt_body_never_panics(at in 0usize..40, value in any::<u8>()) {
-            let command = Command::Append {
-                time_ms: 7,
-                idle_policy: IdleProducerAction::Expire,
-                batches: vec![Bytes::from_static(b"0123456789")],
-            };
-            let mut body = command.encode().to_vec();
-            if let Some(byte) = body.get_mut(at) {
-                *byte = value;
-            }
-            drop(Command::decode(&Bytes::from(body)));
-        }
-
-        #[test]
-        fn append_round_trips(
-            time_ms in any::<i64>(),
-            batches in proptest::collection::vec(proptest::collection::vec(any::<u8>(), 0..64), 0..8),
-        ) {
-            let batches = batches.into_iter().map(Bytes::from).collect();
-            let command = Command::Append { time_ms, idle_policy: IdleProducerAction::Keep, batches };
-            prop_assert_eq!(Command::decode(&command.encode()), Ok(command));
-        }
-    }
-}
+mod tests;

@@ -253,7 +253,8 @@ impl Proposer {
                         .for_each(|checksum| *checksum = checksum.rejecting_conflicts());
                 }
                 if level >= feature_level::CONTENT_CHECKSUMS && checksums.iter().any(Option::is_some) {
-                    encode_append_with_checksums(self.core.now_ms(), &checksums, &batches)
+                    let bounds_conflicts = level >= feature_level::BOUNDED_SEQUENCE_CONFLICTS;
+                    encode_append_with_checksums(self.core.now_ms(), bounds_conflicts, &checksums, &batches)
                 } else {
                     encode_append(self.core.now_ms(), idle_policy, &batches)
                 }

@@ -2,4 +2,5 @@
 
 pub(crate) mod control_entries;
 pub(crate) mod marker_writer;
+pub(crate) mod send_history;
 pub(crate) mod state;

@@ -16,6 +16,7 @@ use wire::record::{ProducerStamp, marker};
 
 use crate::chunked_map::ChunkedMap;
 use crate::partition::produce::batch_result::BatchOutcome;
+use crate::partition::transaction::send_history::SendHistory;
 use crate::transaction::{ProducerIdentity, TxnOutcome};
 
 /// Envelope kind of the transaction changes in a Raft entry.
@@ -24,6 +25,8 @@ const KIND_CHANGES: u8 = 22;
 const KIND_STATE: u8 = 23;
 /// Format version of both envelope payloads.
 const VERSION: u8 = 1;
+/// Format version of the state envelope that holds the [`SendHistory`], which requires feature level 16.
+const VERSION_SENDS: u8 = 2;
 /// Maximum number of transactions in one envelope.
 const MAX_PER_ENVELOPE: usize = 100_000;
 /// Typical encoded size of one open, ended or aborted transaction.
@@ -133,6 +136,8 @@ pub struct PartitionTransactions {
     ended_by_time: BTreeSet<(i64, u64)>,
     /// Aborted transactions, ordered by marker offset.
     aborted: Arc<AbortedRanges>,
+    /// Recent batches of the producers in `open` and `ended`.
+    pub(crate) sends: SendHistory,
 }
 
 /// One chunk of the transaction state in a state file. Field order is part of the stored format.
@@ -147,7 +152,7 @@ impl PartitionTransactions {
     /// Returns true if no open, recently ended or aborted transaction is recorded.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.open.is_empty() && self.ended.is_empty() && self.aborted.is_empty()
+        self.open.is_empty() && self.ended.is_empty() && self.aborted.is_empty() && self.sends.0.is_empty()
     }
 
     /// Returns true if the producer's transaction `number` is open with the same producer epoch.
@@ -262,6 +267,9 @@ impl PartitionTransactions {
         {
             self.ended_by_time.pop_first();
             self.ended.remove(&oldest);
+            if !self.open.contains_key(&oldest) {
+                self.sends.remove(oldest);
+            }
         }
     }
 
@@ -301,6 +309,7 @@ impl PartitionTransactions {
     #[must_use]
     pub fn estimated_bytes(&self) -> u64 {
         (self.open.len() + self.ended.len() + self.aborted.len()) as u64 * TYPICAL_ENTRY_BYTES
+            + self.sends.estimated_bytes()
     }
 
     /// Encodes the state for a state file.
@@ -321,8 +330,11 @@ impl PartitionTransactions {
             ..chunk()
         });
         let mut out = Vec::new();
-        for chunk in open.chain(ended).chain(aborted) {
-            let encoded = envelope_codec::encode(KIND_STATE, VERSION, &chunk);
+        let chunks =
+            open.chain(ended).chain(aborted).map(|chunk| envelope_codec::encode(KIND_STATE, VERSION, &chunk));
+        let sends = (!self.sends.0.is_empty())
+            .then(|| envelope_codec::encode(KIND_STATE, VERSION_SENDS, &*self.sends.0));
+        for encoded in chunks.chain(sends) {
             assert!(encoded.is_ok(), "a chunk must fit into one envelope");
             out.extend(encoded.unwrap_or_default());
         }
@@ -337,12 +349,16 @@ impl PartitionTransactions {
         let (mut state, mut aborted) = (Self::default(), AbortedRanges::default());
         while !bytes.is_empty() {
             let (envelope, rest) = envelope_codec::split_first(bytes)?;
-            let chunk: TransactionStateChunk =
-                envelope_codec::open(envelope, KIND_STATE)?.require_version(VERSION)?.decode()?;
+            let envelope = envelope_codec::open(envelope, KIND_STATE)?;
+            bytes = rest;
+            if envelope.version == VERSION_SENDS {
+                state.sends = SendHistory(Arc::new(envelope.decode()?));
+                continue;
+            }
+            let chunk: TransactionStateChunk = envelope.require_version(VERSION)?.decode()?;
             state.open.extend(chunk.open);
             chunk.ended.into_iter().for_each(|(id, ended)| state.record_ended(id, ended));
             aborted.extend(chunk.aborted.into_iter().map(|txn| (txn.last, txn)));
-            bytes = rest;
         }
         state.aborted = Arc::new(aborted);
         Ok(state)
