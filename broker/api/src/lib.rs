@@ -72,6 +72,7 @@ pub use access::tracing_spans::{
 pub use access::{AccessLayer, ApiDependencies, DEFAULT_METADATA_TIMEOUT};
 pub use backup::BackupLayer;
 pub use backup::group_offsets::BackupGroupOffsets;
+pub use backup::hidden_resources::HiddenResources;
 pub use backup::reads::{BackupPartitionChunk, BackupTxnAndOffsetSnapshot, ReadPartitionRequest};
 pub use backup::restore::{RestoreRecordsRequest, SetStartOffsetRequest};
 pub use cluster::metadata_quorum::{MetadataQuorumDescription, QuorumMemberDescription};

@@ -12,8 +12,9 @@ use super::convert::{invalid, queues, topic_partition};
 use super::shared_service_impl::calls;
 use api::{
     BackupGroupOffsets, BackupPartitionChunk, BackupTxnAndOffsetSnapshot, DEFAULT_METADATA_TIMEOUT,
-    ImportUsersRequest, ListQueuesRequest, PartitionAckProgress, ReadPartitionRequest, RestoreRecordsRequest,
-    SecretText, SetAckProgressRequest, SetStartOffsetRequest, UserExport, UserImportResult,
+    HiddenResources, ImportUsersRequest, ListQueuesRequest, PartitionAckProgress, ReadPartitionRequest,
+    RestoreRecordsRequest, SecretText, SetAckProgressRequest, SetStartOffsetRequest, UserExport,
+    UserImportResult,
 };
 
 /// Timeout for restored records to be persisted on a majority of replicas.
@@ -39,6 +40,12 @@ calls! {
         -> pb::SnapshotTransactionsResponse within DEFAULT_METADATA_TIMEOUT {
         let snapshot = api.backup.snapshot_transactions(&context, topics).await?;
         run_blocking_in_place(|| snapshot_to_proto(snapshot))
+    }
+    find_hidden_resources(pb::FindHiddenResourcesRequest { topics, excluded_groups })
+        -> pb::FindHiddenResourcesResponse within DEFAULT_METADATA_TIMEOUT {
+        let HiddenResources { topics, groups, queues, subjects, crons } =
+            api.backup.find_hidden_resources(&context, topics, excluded_groups.into_iter().collect()).await?;
+        pb::FindHiddenResourcesResponse { topics, groups, queues, subjects, crons }
     }
     read_partition(pb::ReadPartitionRequest { topic, partition, offset, max_bytes })
         -> pb::ReadPartitionResponse within READ_TIMEOUT {

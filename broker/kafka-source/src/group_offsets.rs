@@ -14,7 +14,7 @@ use super::connection_pool::ConnectionPool;
 use super::requests::{check_error_code, quote};
 use kafka_server::apis::offset_fetch::{self, BATCH_MIN_VERSION, GroupResponse, OffsetFetchRequestGroup};
 use kafka_server::apis::{find_coordinator, list_groups, metadata};
-use kafka_server::error_code_mapping::{GROUP_ID_NOT_FOUND, NOT_COORDINATOR};
+use kafka_server::error_code_mapping::{GROUP_AUTHORIZATION_FAILED, GROUP_ID_NOT_FOUND, NOT_COORDINATOR};
 use kafka_server::offset_topics::OffsetTopic;
 use kafka_server::to_topic_partition;
 
@@ -26,6 +26,35 @@ const MAX_CONCURRENT_REQUESTS: usize = 8;
 const PARTITIONS_PER_REQUEST: usize = 20_000;
 /// The protocol type of share groups, which have no committed offsets.
 const SHARE_PROTOCOL_TYPE: &str = "share";
+/// A group that only an ACL for all groups is expected to cover.
+const PROBE_GROUP: &str = "_altair-mirror-permission-check";
+/// The last version of `Metadata` that reports the operations allowed on the cluster.
+const CLUSTER_OPERATIONS_MAX_VERSION: i16 = 10;
+/// The bit for `Describe` among those operations.
+const DESCRIBE_BIT: i32 = 1 << 8;
+
+/// Fails unless the user may describe an arbitrary group, or the cluster. In the latter case, Kafka lists every
+/// group, so reading the offsets of a forbidden one fails. Kafka does not report whether it has filtered a list.
+pub(super) async fn check_groups_visible(pool: &ConnectionPool, broker: &str) -> Result<(), ApiError> {
+    // Any broker can answer, because authorization precedes the check of the coordinator.
+    let probed = fetch_offsets(pool, broker, &[PROBE_GROUP.to_owned()], &GroupOffsetQuery::default()).await?;
+    if probed.values().all(|group| group.error_code != GROUP_AUTHORIZATION_FAILED) {
+        return Ok(());
+    }
+    let request = metadata::Request {
+        topics: Some(Vec::new()),
+        include_cluster_authorized_operations: true,
+        ..Default::default()
+    };
+    let cluster = pool.call_up_to(broker, &request, CLUSTER_OPERATIONS_MAX_VERSION).await?;
+    if cluster.cluster_authorized_operations & DESCRIBE_BIT != 0 {
+        return Ok(());
+    }
+    let message =
+        "Kafka's ACLs may hide consumer groups from the mirror's user, and such groups are not copied";
+    Err(ApiError::new(ErrorCode::Denied, message)
+        .reason("grant the source user Describe on all groups in Kafka"))
+}
 
 /// Returns the groups that have offsets in the topics. `cluster` is the metadata of [`OFFSETS_TOPIC`].
 pub(super) async fn read_group_offsets(

@@ -1,6 +1,6 @@
 //! [`KafkaSource`], which implements the mirror's [`Source`] with Kafka requests.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use engine::runtime::Env;
@@ -15,7 +15,7 @@ use wire::error_code::ErrorCode;
 use super::cluster_metadata::{LeaderEpochs, broker_addresses, convert_metadata};
 use super::connection_pool::ConnectionPool;
 use super::connector::KafkaConnector;
-use super::group_offsets::{OFFSETS_TOPIC, read_group_offsets};
+use super::group_offsets::{OFFSETS_TOPIC, check_groups_visible, read_group_offsets};
 use super::partition_fetch::{FencedPosition, fetch_partitions};
 use super::requests::{ClientRequest, check_error_code};
 use super::topic_settings::convert_configs;
@@ -177,6 +177,15 @@ impl Source for KafkaSource {
                 positions.push(FencedPosition { position, leader_epoch });
             }
             fetch_partitions(&self.pool, broker, &request, &positions).await
+        }
+        .boxed()
+    }
+
+    fn check_visibility<'a>(&'a self, _: &'a BTreeSet<String>, _: bool) -> SourceResult<'a, ()> {
+        async move {
+            let cluster = self.request_metadata(Some(OFFSETS_TOPIC)).await?;
+            let broker = broker_addresses(&cluster).into_values().next().unwrap_or_default();
+            check_groups_visible(&self.pool, &broker).await
         }
         .boxed()
     }

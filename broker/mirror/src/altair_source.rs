@@ -1,6 +1,6 @@
 //! [`AltairSource`], which reads another Altair cluster through the SDK.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
@@ -168,6 +168,34 @@ impl Source for AltairSource {
         })
     }
 
+    fn check_visibility<'a>(
+        &'a self,
+        excluded_groups: &'a BTreeSet<String>,
+        with_schemas: bool,
+    ) -> SourceResult<'a, ()> {
+        Box::pin(async move {
+            let excluded_groups = excluded_groups.iter().cloned().collect();
+            let request = pb::FindHiddenResourcesRequest { topics: self.patterns.clone(), excluded_groups };
+            let hidden =
+                self.client.security().find_hidden_resources(request).await.map_err(ClientError::into_api)?;
+            let kinds = [
+                (hidden.groups, "consumer groups (grant describe on them, or exclude them)"),
+                (hidden.queues, "queues (grant describe on their groups, or exclude them)"),
+                (hidden.subjects && with_schemas, "schema subjects (grant read on them)"),
+            ];
+            let kinds: Vec<_> =
+                kinds.into_iter().filter_map(|(is_hidden, kind)| is_hidden.then_some(kind)).collect();
+            if kinds.is_empty() {
+                return Ok(());
+            }
+            let message = format!(
+                "cannot copy what the source cluster's ACLs hide from the mirror's user: some {}",
+                kinds.join(" and ")
+            );
+            Err(ApiError::new(ErrorCode::Denied, message))
+        })
+    }
+
     fn group_offsets<'a>(&'a self, query: &'a GroupOffsetQuery) -> SourceResult<'a, Vec<SourceGroup>> {
         Box::pin(async move {
             let request = pb::SnapshotTransactionsRequest { topics: query.topics.keys().cloned().collect() };
@@ -207,10 +235,13 @@ async fn partition_from_proto(
             ..Default::default()
         });
     }
+    let next_offset = fetched.next_offset.unwrap_or(position.offset);
+    // A fetch from below the log start succeeds only if it misses no record, as when a gap was removed.
+    let max_log_start = if next_offset > position.offset { position.offset } else { u64::MAX };
     Ok(FetchedPartition {
         batches: fetched.batches,
-        next_offset: fetched.next_offset.unwrap_or(position.offset),
-        log_start: fetched.log_start_offset,
+        next_offset,
+        log_start: fetched.log_start_offset.min(max_log_start),
         // A former leader can lag behind. Only an out-of-range error proves that the log is shorter.
         end_offset: response.end_offset.max(position.offset),
         leader_epoch: fetched.leader_epoch.into(),

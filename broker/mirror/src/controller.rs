@@ -8,9 +8,13 @@ use futures::FutureExt as _;
 use futures::future::join;
 use tokio::time::{Instant, sleep};
 use wire::api_error::ApiError;
+use wire::error_code::ErrorCode;
 
-use crate::context::{MirrorContext, POLL_INTERVAL};
+use crate::context::{MirrorContext, POLL_INTERVAL, call_source};
 use crate::queues::{self, CopiedSettings};
+use crate::sync_failures::{
+    FailureReporter, OFFSETS, QUEUES, SCHEMAS, SOURCE, StepResults, TOPICS, USERS, VISIBILITY,
+};
 use crate::{group_offsets, schemas, switchover, topics, users};
 
 const SYNC_INTERVAL: Duration = Duration::from_secs(5);
@@ -20,6 +24,8 @@ const OFFSET_BACKOFF_FACTOR: u32 = 5;
 const MAX_OFFSET_BACKOFF: Duration = Duration::from_secs(30);
 /// Interval between complete copies of the schema registry. New schema IDs are copied with the records.
 const SCHEMA_SYNC_INTERVAL: Duration = Duration::from_secs(30);
+/// Interval between successful checks of a Kafka user's permissions. Kafka may log a denial for each.
+const KAFKA_VISIBILITY_INTERVAL: Duration = Duration::from_secs(60);
 const RETRY_BACKOFF: Duration = Duration::from_millis(500);
 /// Number of retries before a transient error is reported. A new copy, for example, briefly has no leaders.
 const MAX_QUICK_RETRIES: u32 = 3;
@@ -32,6 +38,11 @@ pub(crate) async fn run(context: &MirrorContext) {
     };
     loop {
         let current = role();
+        if current.is_some() {
+            context.progress.sync_failures().get_or_insert_default();
+        } else {
+            *context.progress.sync_failures() = None;
+        }
         let changed = async {
             while role() == current {
                 sleep(POLL_INTERVAL).await;
@@ -79,10 +90,15 @@ async fn unseal(context: &MirrorContext, cancelled_attempt: Option<u64>) {
 
 async fn keep_in_sync(context: &MirrorContext) {
     let (mut state, mut quick_retries) = (SyncState::default(), MAX_QUICK_RETRIES);
+    let mut reporter = FailureReporter::new(context);
     loop {
         let listing = context.progress.source();
         let mut warnings = Vec::new();
-        let errors = state.sync(context, &mut warnings).await.unwrap_or_else(|error| vec![error]);
+        let results =
+            state.sync(context, &mut warnings).await.unwrap_or_else(|error| vec![(SOURCE, Err(error))]);
+        // Hidden resources must not delay the retry of those that can be copied.
+        let copies = results.iter().filter(|(step, _)| *step != VISIBILITY);
+        let errors: Vec<ApiError> = copies.filter_map(|(_, result)| result.clone().err()).collect();
         if errors.is_empty() {
             quick_retries = MAX_QUICK_RETRIES;
         } else if quick_retries > 0 && errors.iter().all(ApiError::retriable) {
@@ -90,7 +106,7 @@ async fn keep_in_sync(context: &MirrorContext) {
             sleep(RETRY_BACKOFF).await;
             continue;
         }
-        warnings.extend(errors.iter().map(|error| format!("{error:#}")));
+        reporter.report(results);
         context.progress.set_warnings(warnings);
         let next = Instant::now() + SYNC_INTERVAL;
         sleep(RETRY_BACKOFF).await;
@@ -115,29 +131,37 @@ struct SyncState {
     queues: CopiedSettings,
     users: UserExport,
     schemas_copied_at: Option<Instant>,
+    /// When the source last confirmed that its ACLs hide nothing.
+    visible_at: Option<Instant>,
     /// The end of the backoff after a slow copy of group offsets, and the result of that copy.
     offset_backoff: Option<(Instant, Result<(), ApiError>)>,
 }
 
 impl SyncState {
-    /// Copies each kind of state once. Returns all errors, because a failure of one kind must not block the
+    /// Copies each kind of state once. Returns all results, because a failure of one kind must not block the
     /// others.
     async fn sync(
         &mut self,
         context: &MirrorContext,
         warnings: &mut Vec<String>,
-    ) -> Result<Vec<ApiError>, ApiError> {
+    ) -> Result<StepResults, ApiError> {
         let metadata = context.source_metadata().await?;
         let users =
             users::sync(context, &mut self.users).boxed().await.map(|skipped| warnings.extend(skipped));
-        let mut results = vec![users, topics::sync(context, &metadata, warnings).await];
+        let mut results = vec![
+            (SOURCE, Ok(())),
+            (USERS, users),
+            (TOPICS, topics::sync(context, &metadata, warnings).await),
+        ];
         let mut copied = context.copied_topics();
         // The offsets of a recreated source topic do not apply to the copy.
         copied.retain(|topic| {
             let source = metadata.topics.get(&topic.local.name);
             source.is_some_and(|source| topic.source_id.is_empty() || source.id == topic.source_id)
         });
-        if !copied.is_empty() {
+        if copied.is_empty() {
+            results.extend([(OFFSETS, Ok(())), (QUEUES, Ok(()))]);
+        } else {
             let names: Vec<String> = copied.iter().map(|topic| topic.local.name.clone()).collect();
             let states = context.partition_states(&copied).await;
             let offsets = async {
@@ -155,14 +179,37 @@ impl SyncState {
             };
             let (offsets, queues) =
                 join(offsets, queues::sync(context, &names, &states, &mut self.queues)).await;
-            results.extend([offsets, queues]);
+            results.extend([(OFFSETS, offsets), (QUEUES, queues)]);
         }
         let has_conflicts = !context.schemas.lock().await.rejected.is_empty();
         if has_conflicts || self.schemas_copied_at.is_none_or(|time| time.elapsed() >= SCHEMA_SYNC_INTERVAL) {
             let result = schemas::sync(context).await;
             self.schemas_copied_at = result.is_ok().then(Instant::now);
-            results.push(result);
+            results.push((SCHEMAS, result));
         }
-        Ok(results.into_iter().filter_map(Result::err).collect())
+        let is_due = self.visible_at.is_none_or(|time| time.elapsed() >= KAFKA_VISIBILITY_INTERVAL);
+        if is_due || context.source.altair.is_some() {
+            let result = check_visibility(context, warnings).await;
+            self.visible_at = result.is_ok().then(Instant::now);
+            results.push((VISIBILITY, result));
+        }
+        Ok(results)
+    }
+}
+
+async fn check_visibility(context: &MirrorContext, warnings: &mut Vec<String>) -> Result<(), ApiError> {
+    let mirror = context.mirror()?;
+    match call_source(context.source.reader.check_visibility(&mirror.excluded_groups, context.spec.schemas))
+        .await
+    {
+        Err(error) if error.code == ErrorCode::UnsupportedVersion => {
+            if context.spec.source.credentials != api::SourceCredentials::None {
+                let warning = "the source cluster is too old to report whether its ACLs hide groups, queues or \
+                    schemas from the mirror's user";
+                warnings.push(warning.to_owned());
+            }
+            Ok(())
+        }
+        result => result,
     }
 }

@@ -28,6 +28,7 @@ mod service;
 mod source;
 mod source_listing;
 mod switchover;
+mod sync_failures;
 mod tail_check;
 mod tiering;
 mod tombstone_retention;

@@ -6,6 +6,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use api::{CopyCheckpoint, MirrorProgress, PartitionProgress, SourceListing};
 use wire::ids::TopicIdPartition;
 
+use crate::sync_failures::SyncFailures;
 use crate::tombstone_retention::TombstoneRetentionHistory;
 
 /// Maximum number of source end offsets that a partition remembers.
@@ -68,6 +69,8 @@ impl LagTracker {
 pub(crate) struct ProgressTable {
     partitions: Mutex<BTreeMap<TopicIdPartition, LagTracker>>,
     warnings: Mutex<Vec<String>>,
+    /// `None` unless this broker is the controller.
+    sync_failures: Mutex<Option<SyncFailures>>,
     tombstone_retention: Mutex<TombstoneRetentionHistory>,
     source: Mutex<Option<SourceListing>>,
 }
@@ -79,6 +82,10 @@ impl ProgressTable {
 
     pub(crate) fn tombstone_retention(&self) -> MutexGuard<'_, TombstoneRetentionHistory> {
         self.tombstone_retention.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn sync_failures(&self) -> MutexGuard<'_, Option<SyncFailures>> {
+        self.sync_failures.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn update<T>(
@@ -103,7 +110,8 @@ impl ProgressTable {
 
     /// Omits the partitions whose lag is not known yet.
     pub(crate) fn report(&self, now_ms: i64) -> MirrorProgress {
-        let warnings = self.warnings.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let mut warnings = self.warnings.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        warnings.extend(self.sync_failures().iter().flat_map(SyncFailures::warnings));
         let trackers = self.partitions();
         let known =
             trackers.iter().filter(|(_, tracker)| tracker.sampled_ms.is_some() || tracker.error.is_some());

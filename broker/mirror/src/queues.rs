@@ -74,6 +74,7 @@ pub(crate) async fn sync(
             && image.feature_level >= feature_level::INHERITED_TOPIC_READ;
         requests.push(async move {
             let copy = async {
+                check_url_is_complete(queue)?;
                 copy_settings(context, queue, requires_topic_read, copied).await?;
                 copy_progress(context, client, queue, states).await
             };
@@ -81,6 +82,16 @@ pub(crate) async fn sync(
         });
     }
     run_all(requests).await.and(conflict)
+}
+
+/// The source shortens the URL of a webhook that the caller may not describe.
+fn check_url_is_complete(queue: &pb::QueueDescription) -> Result<(), ApiError> {
+    let url = queue.settings.as_ref().and_then(|settings| settings.push.as_ref()?.url.as_ref());
+    if url.is_some_and(|url| url.ends_with('…')) {
+        let message = "its URL is hidden; grant the mirror's user describe on the subscription";
+        return Err(ApiError::new(ErrorCode::Denied, message));
+    }
+    Ok(())
 }
 
 fn reads_any(queue: &pb::QueueDescription, topics: &[String]) -> bool {

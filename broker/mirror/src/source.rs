@@ -39,6 +39,13 @@ pub trait Source: Send + Sync {
     /// Returns the groups that have committed offsets in the topics, with only those offsets. Fails if the
     /// offsets of any group cannot be read, because a switchover relies on a complete result.
     fn group_offsets<'a>(&'a self, query: &'a GroupOffsetQuery) -> SourceResult<'a, Vec<SourceGroup>>;
+
+    /// Fails with `Denied` if the source's ACLs silently omit groups, queues or schemas that the mirror should copy.
+    fn check_visibility<'a>(
+        &'a self,
+        excluded_groups: &'a BTreeSet<String>,
+        with_schemas: bool,
+    ) -> SourceResult<'a, ()>;
 }
 
 /// The addresses and credentials of a source cluster.

@@ -25,6 +25,7 @@ const FILTERED_OPERATIONS: &[Operation] = &[
     Operation::ListQueues,
     Operation::ListScheduled,
     Operation::ListCrons,
+    Operation::FindHiddenResources,
     Operation::ListDeletedTopics,
     Operation::NameTopics,
     Operation::ListKafkaGroups,

@@ -6,6 +6,7 @@ mod audit_log;
 mod authentication;
 mod authorization_matrix;
 mod crons;
+mod incomplete_copies;
 mod kafka;
 mod kafka_source;
 mod kafka_versions;

@@ -270,6 +270,9 @@ pub async fn call_operation(
         }
         Operation::ExportUsers => api.access.export_users(context, String::new()).await.map(drop),
         Operation::ImportUsers => api.access.import_users(context, Default::default()).await.map(drop),
+        Operation::FindHiddenResources => {
+            api.backup.find_hidden_resources(context, Vec::new(), [].into()).await.map(drop)
+        }
         Operation::SnapshotTransactions => {
             api.backup.snapshot_transactions(context, vec![TOPIC.to_owned()]).await.map(drop)
         }

@@ -17,6 +17,7 @@ use crate::cluster_clients::ClusterClients;
 use crate::crons;
 use crate::excluded_batches::ExcludedBatches;
 use crate::file_naming;
+use crate::hidden_resources;
 use crate::manifest_format::{
     CompactionProgress, FORMAT_VERSION, FORMAT_WITHOUT_TRANSACTIONS, PartitionBackup, RecordFileMetadata,
     RunManifest, TopicBackup, is_compacted,
@@ -106,6 +107,7 @@ pub async fn create(
     };
     run.users = users;
     crons::save(&cluster.client, &mut run.topics).await?;
+    run.warnings.extend(hidden_resources::warnings(&cluster.client, &options.topics, &run.queues).await?);
     if options.dry_run {
         return Ok(BackupResult {
             stored: ManifestWithPath { file: String::new(), run: Arc::new(run) },

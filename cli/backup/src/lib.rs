@@ -30,6 +30,7 @@ mod crons;
 mod excluded_batches;
 mod file_naming;
 mod group_positions;
+mod hidden_resources;
 mod manifest_format;
 mod manifest_storage;
 mod offset_snapshot;

@@ -35,6 +35,7 @@ impl ClusterExport {
         state.read_queues(client).await?;
         state.read_crons(client).await?;
         state.read_subjects(client).await?;
+        warnings.extend(hidden_resource_warnings(client).await?);
         warnings.extend(registry_warnings(&state));
         warnings.extend(state_warnings(&state));
         match state.read_security(client).await {
@@ -45,6 +46,21 @@ impl ClusterExport {
         }
         Ok(Self { document: to_document(&state, &mut warnings), warnings })
     }
+}
+
+/// Names the kinds of resources that ACLs have filtered.
+async fn hidden_resource_warnings(client: &Client) -> Result<Vec<String>, ClientError> {
+    let hidden = match client.security().find_hidden_resources(Default::default()).await {
+        Err(error) if error.code() == ErrorCode::UnsupportedVersion => return Ok(Vec::new()),
+        result => result?,
+    };
+    let warnings = [
+        (hidden.topics, "some topics are omitted: you may not describe them"),
+        (hidden.queues, "some queues or subscriptions are omitted: you may not describe their groups"),
+        (hidden.crons, "some cron schedules are omitted: you may not read their topics"),
+        (hidden.subjects, "some schema subjects are omitted: you may not read them"),
+    ];
+    Ok(warnings.into_iter().filter(|(is_hidden, _)| *is_hidden).map(|(_, text)| text.to_owned()).collect())
 }
 
 /// Without these settings, a cluster with another broker configuration could delete records sooner.

@@ -171,6 +171,14 @@ async fn finalize(context: &CommandContext, dry_run: bool) -> Result<(), Command
             }
             response => response?,
         };
+    if before == after {
+        // A broker that is itself outdated may report that there is nothing to finalize.
+        match fetch_status(context).await {
+            Ok(status) if is_rolling_beyond(&status, after) => return Err(outdated_broker_error()),
+            Err(CommandFailure::Api(error)) if error.code == ErrorCode::Denied => {}
+            status => drop(status?),
+        }
+    }
     let text = match (before == after, dry_run) {
         (true, _) => format!("feature level {before}: there is nothing to finalize"),
         (false, true) => format!("feature level would change from {before} to {after}"),
@@ -184,8 +192,11 @@ async fn finalize(context: &CommandContext, dry_run: bool) -> Result<(), Command
         .show(CommandOutput::single(&FINALIZED, row).detail(text).note_if(dry_run && after > before, warning))
 }
 
-/// The error for a broker that does not support `FinalizeUpgrade`. Such a broker is outdated, so it blocks
-/// the upgrade.
+fn is_rolling_beyond(status: &pb::UpgradeStatusResponse, level: u32) -> bool {
+    status.phase == "rolling" && status.feature_level_next > level
+}
+
+/// The error for an outdated broker that does not report that it blocks the upgrade.
 fn outdated_broker_error() -> CommandFailure {
     let error = wire::api_error::ApiError::new(ErrorCode::Conflict, "the upgrade cannot be finalized yet");
     CommandFailure::Api(error.reason("some brokers run an older version").hint(
@@ -212,6 +223,13 @@ mod tests {
             back_to: Some("0.1.0".to_owned()),
             ..pb::UpgradeStatusResponse::default()
         }
+    }
+
+    #[test]
+    fn unchanged_level_is_a_failure_only_during_an_upgrade_to_a_higher_one() {
+        assert!(is_rolling_beyond(&status("rolling", 8, &[Some(8), Some(1)]), 1));
+        assert!(!is_rolling_beyond(&status("rolling", 8, &[Some(8), None]), 8), "the status is stale");
+        assert!(!is_rolling_beyond(&status("none", 1, &[Some(1), Some(1)]), 1));
     }
 
     #[test]

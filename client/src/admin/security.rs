@@ -43,6 +43,8 @@ calls! {
     list_keys(ListKeysRequest) -> ListKeysResponse, Always;
     /// Returns the users with their hashed credentials, the ACLs and the quotas, for a backup or a mirror.
     export_users(ExportUsersRequest) -> ExportUsersResponse, Always, as backup.export_users;
+    /// Reports which kinds of resources the ACLs hide from the caller, so that a copy would lack them.
+    find_hidden_resources(FindHiddenResourcesRequest) -> FindHiddenResourcesResponse, Always, as backup.find_hidden_resources;
     /// Adds the entries of an export that the cluster lacks.
     import_users(ImportUsersRequest) -> ImportUsersResponse, Idempotent, as backup.import_users;
 }

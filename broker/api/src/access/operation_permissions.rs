@@ -351,6 +351,8 @@ operations! {
     ReadPartition: Read Topic,
     /// Read which transactions are decided, and the group offsets at the same point, for a backup.
     SnapshotTransactions: Describe Topic,
+    /// Find out whether ACLs make a backup, an export or a mirror incomplete.
+    FindHiddenResources: Describe Topic,
     /// Read the users with their hashed credentials, the ACLs and the quotas.
     ExportUsers: Alter Cluster,
     /// Restore users, API keys, ACLs and quotas.

@@ -34,9 +34,7 @@ impl BackupLayer {
         image: &MetadataImage,
         topics: &BTreeMap<TopicId, String>,
     ) -> Result<Vec<BackupGroupOffsets>, ApiError> {
-        let groups = run_blocking_in_place(|| {
-            check_size(image, topics).map(|()| self.committed_and_unread(context, image, topics))
-        })?;
+        let groups = run_blocking_in_place(|| self.committed_and_unread(context, image, topics))?;
         let distinct = groups.iter().flat_map(|(_, unread)| unread).cloned().collect();
         let starts = self.log_starts(image, distinct, context.deadline).await?;
         let complete = groups.into_iter().map(|(mut group, unread)| {
@@ -53,13 +51,15 @@ impl BackupLayer {
         context: &RequestContext,
         image: &MetadataImage,
         topics: &BTreeMap<TopicId, String>,
-    ) -> Vec<(BackupGroupOffsets, Vec<TopicPartition>)> {
+    ) -> Result<Vec<(BackupGroupOffsets, Vec<TopicPartition>)>, ApiError> {
         let named = |topic, partition| Some(TopicPartition { topic: topics.get(&topic)?.clone(), partition });
-        let mut groups = Vec::new();
+        // The response takes about eight times the size of its offsets in the broker's memory.
+        let max_bytes = (image.consumer_groups.max_bytes() / 4).max(GroupLimits::default().bytes);
+        let (mut groups, mut bytes) = (Vec::new(), 0);
         for (id, entry) in image.consumer_groups.all().iter() {
-            let has_position = entry.offsets.keys().any(|topic| topics.contains_key(topic))
-                || !image.negative_offsets(id).is_empty();
-            if !has_position || !self.access.is_allowed(context, Operation::FetchOffsets, &id.0) {
+            if !has_position(image, id, entry, topics)
+                || !self.access.is_allowed(context, Operation::FetchOffsets, &id.0)
+            {
                 continue;
             }
             let committed = entry.offsets.iter().flat_map(|(topic, offsets)| {
@@ -68,9 +68,15 @@ impl BackupLayer {
             let (group_id, paused) = (id.0.clone(), entry.group.paused);
             let unread = self.unread_partitions(image, id, entry);
             let unread = Vec::from_iter(unread.iter().filter_map(|id| named(id.topic, id.partition)));
-            groups.push((BackupGroupOffsets { group_id, paused, offsets: committed.collect() }, unread));
+            let offsets = Vec::from_iter(committed);
+            bytes += offsets.iter().map(|(_, offset)| offset.bytes()).sum::<usize>();
+            bytes += unread.len() * bare_offset(Offset(0)).bytes();
+            if bytes > max_bytes {
+                return Err(too_many_offsets(max_bytes));
+            }
+            groups.push((BackupGroupOffsets { group_id, paused, offsets }, unread));
         }
-        groups
+        Ok(groups)
     }
 
     /// Fails if a leader does not report its log start offset. A guess could be out of range in the copy, where a consumer
@@ -117,22 +123,24 @@ impl BackupLayer {
     }
 }
 
-/// Rejects a copy of more offsets than the broker's memory allows. Their response takes about eight times their size.
-fn check_size(image: &MetadataImage, topics: &BTreeMap<TopicId, String>) -> Result<(), ApiError> {
-    let groups = &image.consumer_groups;
-    let max_bytes = (groups.max_bytes() / 4).max(GroupLimits::default().bytes);
-    let by_group = topics
-        .keys()
-        .flat_map(|topic| groups.with_offsets_in(*topic).filter_map(|(_, entry)| entry.offsets.get(topic)));
-    let bytes: usize = by_group.flat_map(|offsets| offsets.values()).map(OffsetAndMetadata::bytes).sum();
-    if bytes <= max_bytes {
-        return Ok(());
-    }
+/// True if a group has an offset in one of `topics`, or was reset to its first record.
+pub(super) fn has_position(
+    image: &MetadataImage,
+    group: &GroupId,
+    entry: &GroupWithOffsets,
+    topics: &BTreeMap<TopicId, String>,
+) -> bool {
+    entry.offsets.keys().any(|topic| topics.contains_key(topic))
+        || image.negative_offsets(group).iter().any(|(id, offset)| {
+            *offset == RESET_TO_EARLIEST.0.cast_signed() && topics.contains_key(&id.topic)
+        })
+}
+
+fn too_many_offsets(max_bytes: usize) -> ApiError {
     let message = format!(
-        "the topics have {} MiB of committed offsets, and a backup or mirror can copy {} MiB",
-        bytes.div_ceil(1 << 20),
+        "the topics have too many group offsets: a backup or mirror can copy {} MiB",
         max_bytes >> 20
     );
-    Err(ApiError::new(ErrorCode::GroupLimit, message)
-        .hint("copy fewer topics at a time, delete unused groups, or raise limits.consumer_group_bytes"))
+    ApiError::new(ErrorCode::GroupLimit, message)
+        .hint("copy fewer topics at a time, delete unused groups, or raise limits.consumer_group_bytes")
 }

@@ -1,6 +1,7 @@
 //! The requests that only backups, restores and mirrors need.
 
 pub(crate) mod group_offsets;
+pub(crate) mod hidden_resources;
 pub(crate) mod reads;
 pub(crate) mod restore;
 

@@ -110,6 +110,10 @@ impl MirrorLayer {
             let mirror = self.latest(mirror.id)?;
             self.wait_until_writable(&mirror, deadline).await;
             let mut status = self.describe(&mirror, deadline).await;
+            // A promoted mirror no longer knows what it failed to copy.
+            let mut earlier = before.warnings;
+            earlier.retain(|warning| !status.warnings.contains(warning));
+            status.warnings.extend(earlier.iter().map(|warning| format!("before the failover: {warning}")));
             for mut old in before.topics {
                 // The source may have accepted writes since its last response, however recent that was.
                 old.lag_unknown |= before.state != MirrorState::Promoted;

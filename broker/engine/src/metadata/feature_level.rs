@@ -243,11 +243,12 @@ pub fn common_level(
     if unreachable.is_empty() { Ok(common) } else { Err(unreachable) }
 }
 
-/// Returns the brokers that support a lower level than this build.
+/// Returns the brokers that support a lower level than this build or than another broker.
 pub fn outdated_brokers(image: &MetadataImage, level_of: impl Fn(BrokerId) -> Option<u32>) -> Vec<BrokerId> {
+    let highest = all_brokers(image).into_iter().filter_map(&level_of).fold(NEWEST, u32::max);
     all_brokers(image)
         .into_iter()
-        .filter(|broker| level_of(*broker).is_some_and(|level| level < NEWEST))
+        .filter(|broker| level_of(*broker).is_some_and(|level| level < highest))
         .collect()
 }
 
@@ -319,6 +320,8 @@ mod tests {
         let one_is_old = |broker: BrokerId| Some(if broker.0 == 2 { FIRST } else { NEWEST + 1 });
         assert_eq!(common_level(cluster.state.image(), one_is_old), Ok(FIRST));
         assert_eq!(outdated_brokers(cluster.state.image(), one_is_old), [BrokerId(2)]);
+        let one_is_newer = |broker: BrokerId| Some(NEWEST + u32::from(broker.0 == 2));
+        assert_eq!(outdated_brokers(cluster.state.image(), one_is_newer), [BrokerId(1), BrokerId(3)]);
         let one_is_down = |broker: BrokerId| (broker.0 != 3).then_some(NEWEST);
         assert_eq!(common_level(cluster.state.image(), one_is_down), Err(vec![BrokerId(3)]));
     }

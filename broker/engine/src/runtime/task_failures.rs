@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use disk::locked;
 use tokio::time::Instant;
+use uuid::Uuid;
 use wire::ids::{RaftGroupId, TopicId};
 
 /// A task is reported once it has failed for this long, which outlasts an election or a restart.
@@ -25,6 +26,8 @@ pub enum TaskSubject {
     Topic(TopicId),
     /// A partition, or the metadata group.
     Group(RaftGroupId),
+    /// A mirror, by its ID.
+    Mirror(Uuid),
 }
 
 impl From<RaftGroupId> for TaskSubject {
