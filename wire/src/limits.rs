@@ -77,3 +77,6 @@ const _: () = {
         "the per-request decompression limit must allow the largest batch"
     );
 };
+
+/// A run of at least this many offsets without records is a gap, such as a recovery leaves. Gaps do not count as records.
+pub const OFFSET_GAP_MIN: u64 = 1 << 24;

@@ -12,6 +12,7 @@ import { parseJsonExactly } from "./json-fields.js";
  * @property {number[]} isr
  * @property {number | null} [log_start_offset]
  * @property {number | null} [high_watermark]
+ * @property {number | null} [records]
  * @property {number | null} [size_bytes]
  * @property {number | null} [local_start_offset]
  * @property {number | null} [remote_end_offset]

@@ -180,8 +180,8 @@ export function findTopicStats(stats, name) {
  * @param {Topic} topic
  */
 function countRecords(topic) {
-  return sumOverPartitions(topic, ({ high_watermark: end, log_start_offset: start }) =>
-    end === null || end === undefined ? null : end - (start ?? 0),
+  return sumOverPartitions(topic, ({ records, high_watermark: end, log_start_offset: start }) =>
+    end === null || end === undefined ? null : (records ?? end - (start ?? 0)),
   );
 }
 

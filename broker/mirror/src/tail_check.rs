@@ -9,7 +9,7 @@ use engine::metadata::topic::setting_table::CLEANUP_POLICY;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 use wire::api_error::ApiError;
-use wire::ids::{Offset, PartitionIndex};
+use wire::ids::{Offset, PartitionIndex, TopicIdPartition};
 use wire::limits::INFLATED_BYTES_MAX;
 use wire::record::{BatchHeader, OwnedRecord, RecordError, decode_records, decompress_batch, split_batches};
 
@@ -126,9 +126,10 @@ async fn last_local_record(
     partition: PartitionIndex,
     log: &Range<u64>,
 ) -> Result<Option<(OwnedRecord, usize)>, CopyError> {
+    let gaps = context.image().offset_gaps(TopicIdPartition { topic: topic.local.id, partition }).clone();
     let mut searched_from = log.end;
     for window in SEARCH_WINDOWS {
-        let from = log.end.saturating_sub(window).max(log.start);
+        let from = gaps.rewind(Offset(log.end), window).0.max(log.start);
         let (mut next, mut last) = (from, None);
         while next < searched_from {
             for batch in read_local(context, topic, partition, next).await? {

@@ -15,6 +15,7 @@ mod mirror_fencing;
 mod mirror_operator;
 mod mirror_read_only;
 mod mirrored_copy;
+mod offset_gaps;
 mod read_checks;
 mod recreated_topic;
 mod schedule_compaction;

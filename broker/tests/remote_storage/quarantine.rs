@@ -276,3 +276,15 @@ async fn copy_of_a_stopped_original_deletes_nothing_until_it_owns_the_objects() 
         broker.stop().await;
     }
 }
+
+#[tokio::test]
+async fn lost_segment_within_a_gap_is_quarantined() {
+    let (original, copy, store) = original_and_copy().await;
+    upload_and_stop(original.start(URL, &store).await, "b", 2).await;
+    let options = OpenOptions { create: true, write: true, ..OpenOptions::default() };
+    copy.disk.open(Path::new("/altair/skip-offsets"), options).unwrap();
+    let broker = copy.start(URL, &store).await;
+    poll_until(async || list_offset(&broker, 0, false, -1).await, |end| *end > 1 << 31).await;
+    assert_eq!(wait_for_quarantine(&broker, 1).await.1[0]["value"], "b");
+    broker.stop().await;
+}

@@ -4,6 +4,7 @@ use bytes::{Bytes, BytesMut};
 use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
+use wire::limits::OFFSET_GAP_MIN;
 use wire::record::{BatchHeader, split_batches, validate_batch};
 
 use crate::batch_editing::fillers;
@@ -84,6 +85,13 @@ pub(crate) async fn backup_partition(
             let previous_offset = offset;
             let is_empty = header.record_count == 0 || target.exclusions.contains(&header);
             let gap_end = if is_empty { header.next_offset().0 } else { header.base_offset }.min(limit);
+            let mut skipped = 0;
+            if gap_end.saturating_sub(offset) >= OFFSET_GAP_MIN {
+                skipped = gap_end - offset;
+                let first = backup.gaps.pop_if(|gap| gap.1 == offset).map_or(offset, |gap| gap.0);
+                backup.gaps.push((first, gap_end));
+                target.progress.remove_from_total(skipped);
+            }
             for (header, filler) in fillers(offset..gap_end)? {
                 offset = builder
                     .add(&header, &filler, offset)
@@ -94,7 +102,7 @@ pub(crate) async fn backup_partition(
                     .add(&header, &batch, offset)
                     .ok_or_else(|| offset_gap_error(partition, offset, &header))?;
             }
-            target.progress.add(offset - previous_offset, batch.len());
+            target.progress.add(offset - previous_offset - skipped, batch.len());
             if builder.content.len() >= TARGET_FILE_BYTES || offset >= limit {
                 chain.extend(std::mem::take(&mut builder).finish(target).await?);
             }

@@ -13,8 +13,9 @@ use wire::record::{
 
 /// Producer sequence numbers have 31 bits and wrap around at this value.
 const SEQUENCE_MODULUS: u64 = 1 << 31;
-/// Maximum number of offsets that one filler (an empty batch) covers.
-const MAX_FILLER_OFFSETS: u64 = 1 << 31;
+/// Maximum number of offsets that one filler (an empty batch) covers. Sequence numbers must not wrap around within
+/// the 16 batches that a broker remembers, or it takes a restored batch for a duplicate.
+const MAX_FILLER_OFFSETS: u64 = SEQUENCE_MODULUS / 32;
 
 /// Batches with their headers, each starting where the previous one ends.
 pub(crate) type ContiguousBatches = Vec<(BatchHeader, Bytes)>;
@@ -23,7 +24,9 @@ pub(crate) type ContiguousBatches = Vec<(BatchHeader, Bytes)>;
 pub(crate) fn fillers(offsets: Range<u64>) -> Result<ContiguousBatches, RecordError> {
     let (mut next_offset, mut batches) = (offsets.start, Vec::new());
     while next_offset < offsets.end {
-        let end = offsets.end.min(next_offset + MAX_FILLER_OFFSETS);
+        // The sizes are equal, because a short last filler would not be recognized as part of a gap.
+        let remaining = offsets.end - next_offset;
+        let end = next_offset + remaining / remaining.div_ceil(MAX_FILLER_OFFSETS);
         let batch = filler(next_offset..end, LeaderEpoch(0));
         batches.push((BatchHeader::parse(&batch)?, batch));
         next_offset = end;

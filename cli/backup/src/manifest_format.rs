@@ -231,10 +231,14 @@ pub struct TopicBackup {
 }
 
 impl TopicBackup {
-    /// Number of offsets between start and end, summed over all partitions.
+    /// Number of offsets between start and end that are outside the gaps, summed over all partitions.
     #[must_use]
     pub fn records(&self) -> u64 {
-        self.partitions.iter().map(|partition| partition.end.saturating_sub(partition.start)).sum()
+        let ranges = self
+            .partitions
+            .iter()
+            .flat_map(|partition| partition.without_gaps((partition.start, partition.end)));
+        ranges.map(|(first, end)| end - first).sum()
     }
 
     /// Total size of the topic's record files, in bytes.
@@ -258,9 +262,19 @@ pub struct PartitionBackup {
     pub transactional: bool,
     /// Compaction state when the copy finished; `None` if the cluster could not report it.
     pub compaction: Option<CompactionProgress>,
+    /// The long runs of offsets without records, in ascending order, as (inclusive start, exclusive end).
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub gaps: Vec<(u64, u64)>,
 }
 
 impl PartitionBackup {
+    /// Returns the non-empty parts of `first..end` that are outside the gaps.
+    pub(crate) fn without_gaps(&self, (first, end): (u64, u64)) -> impl Iterator<Item = (u64, u64)> {
+        let starts = std::iter::once(first).chain(self.gaps.iter().map(move |gap| gap.1.max(first)));
+        let ends = self.gaps.iter().map(move |gap| gap.0.min(end)).chain([end]);
+        starts.zip(ends).filter(|(start, end)| start < end)
+    }
+
     /// The offset below which the files contain every committed transaction.
     pub(crate) fn stable_offset(&self) -> u64 {
         self.files.iter().find(|file| file.is_provisional()).map_or(self.end, |file| file.first)

@@ -26,6 +26,10 @@ impl CopyProgress {
         self.bytes.load(Ordering::Relaxed)
     }
 
+    pub(crate) fn remove_from_total(&self, records: u64) {
+        self.total_records.fetch_sub(records, Ordering::Relaxed);
+    }
+
     pub(crate) fn add_to_total(&self, records: u64) {
         self.total_records.fetch_add(records, Ordering::Relaxed);
     }

@@ -211,7 +211,9 @@ impl OffsetRestorer<'_> {
         let Some(backup) = self.partition_backup(progress.partition) else { return Ok(()) };
         let floor = progress.floor.clamp(backup.start, backup.end);
         let mut add = false;
-        for done in chunk_ranges(&progress.done, floor, backup.end) {
+        // The queue acknowledges a gap when it reads it.
+        let done: Vec<_> = progress.done.iter().flat_map(|range| backup.without_gaps(*range)).collect();
+        for done in chunk_ranges(&done, floor, backup.end) {
             let progress = pb::PartitionProgress {
                 topic: self.target_topic.to_owned(),
                 partition: progress.partition,

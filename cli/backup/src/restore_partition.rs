@@ -8,6 +8,7 @@ use tokio::time::{Instant, sleep};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::ProducerId;
+use wire::limits::OFFSET_GAP_MIN;
 use wire::record::{BatchHeader, settled, split_batches};
 
 use crate::batch_editing::{self, fillers, reassign_producer, slice_batch};
@@ -170,7 +171,11 @@ impl<'a> RestoredBatchWriter<'a> {
             let size = bytes.len();
             match self.partition.append(bytes).await {
                 Ok(offset) if offset == position => {
-                    progress.add(next - position, size);
+                    let sizes = batches[from..]
+                        .iter()
+                        .take_while(|(base, ..)| *base < next)
+                        .map(|(base, end, _)| end - base);
+                    progress.add(sizes.filter(|offsets| *offsets < OFFSET_GAP_MIN).sum(), size);
                     (position, self.last_progress) = (next, Instant::now());
                 }
                 Ok(offset) => return Err(concurrent_write_error(self.partition, offset)),

@@ -3,7 +3,7 @@
 pub(crate) mod args;
 mod group;
 pub(crate) mod notices;
-mod offset_ranges;
+pub(super) mod offset_ranges;
 mod printer;
 
 use std::collections::BTreeMap;

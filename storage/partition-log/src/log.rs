@@ -8,6 +8,7 @@ use bytes::Bytes;
 use disk::{DiskError, locked};
 use mutant::Mutant;
 use wire::ids::{LeaderEpoch, Offset};
+use wire::limits::OFFSET_GAP_MIN;
 use wire::record::{BatchHeader, RecordError};
 
 use crate::append_time_index::AppendTimeIndex;
@@ -34,6 +35,8 @@ const SEGMENT_BYTES_MAX: u64 = u32::MAX as u64;
 /// then bounds the number of segments.
 pub const MAX_SMALL_SEGMENTS: usize = 100_000;
 const LARGE_SEGMENT_BYTES: u64 = 1 << 30;
+/// Only the empty batches of a gap cover more offsets per byte.
+const GAP_OFFSETS_PER_BYTE: u64 = 1 << 16;
 
 /// A segment is rolled once its append times span the retention time divided by this number. Otherwise a slow
 /// trickle of new records would retain old records forever.
@@ -521,7 +524,12 @@ impl PartitionLog {
         let too_large = active.len().saturating_add(len) > self.config.segment_bytes.min(SEGMENT_BYTES_MAX);
         let too_many_offsets = next - active.base() > u64::from(u32::MAX);
         let may_roll = || active.len() >= LARGE_SEGMENT_BYTES || self.segment_count() < MAX_SMALL_SEGMENTS;
-        active.len() > 0 && (too_many_offsets || (too_old || too_large) && may_roll())
+        // Size estimates assume that a segment's bytes are spread evenly over its offsets, so gaps get their own segments.
+        let is_gap =
+            |offsets: u64, bytes: u64| offsets >= OFFSET_GAP_MIN && offsets / GAP_OFFSETS_PER_BYTE > bytes;
+        let end = active.next_offset();
+        let borders_gap = is_gap(next.saturating_sub(end), len) != is_gap(end - active.base(), active.len());
+        active.len() > 0 && (too_many_offsets || (too_old || too_large || borders_gap) && may_roll())
     }
 }
 

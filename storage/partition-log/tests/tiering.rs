@@ -5,7 +5,8 @@ use disk::faulty::FaultyDisk;
 use partition_log::{
     LogConfig, LogError, LogStateSnapshot, MAX_REMOTE_SEGMENTS, PartitionLog, RetentionLimits, TieringChange,
 };
-use wire::ids::Offset;
+use wire::ids::{LeaderEpoch, Offset};
+use wire::record::filler;
 
 use crate::common::{BatchSpec, LogTestHarness, add_remote, append, remote_ranges, small_config};
 
@@ -192,4 +193,13 @@ fn read_that_races_with_local_deletion_fails_only_as_below_local_start() {
         host.flush(&mut log).unwrap();
     }
     reads.join().unwrap();
+}
+
+#[test]
+fn gap_does_not_dilute_size_estimates() {
+    let (_host, mut log) = tiered_log(2);
+    log.append(filler(0..1 << 31, LeaderEpoch(1)), LeaderEpoch(1), 2).unwrap();
+    let after = log.append(input(3).batch(), LeaderEpoch(1), 3).unwrap();
+    assert_eq!(log.bytes_between(Offset(0)..Offset(2)), 2 * batch_bytes());
+    assert_eq!(log.bytes_between(after.base_offset..after.next_offset), batch_bytes());
 }

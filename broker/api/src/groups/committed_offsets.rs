@@ -75,7 +75,7 @@ pub struct FetchOffsetsRequest {
     pub linearizable: bool,
     /// For members that apply their own offset reset policy. If true, a partition that was created after the
     /// group subscribed and has no committed offset is reported with its log start offset, and negative
-    /// commits are returned in two's complement.
+    /// commits are returned in two's complement. An offset in a gap is reported as the end of the gap.
     pub for_kafka_client: bool,
     /// If true, an offset that an open transaction may still change is reported as `OffsetUndecided`.
     pub require_stable: bool,
@@ -342,9 +342,19 @@ impl ConsumerGroupLayer {
                         image.transactions.has_pending_offset(&group, &partition_id)
                     })
             };
-            let reject_pending = |CommittedOffset { topic_partition: tp, result }| CommittedOffset {
-                result: if is_pending(&tp) { Err(pending_offset_error(&tp)) } else { result },
-                topic_partition: tp,
+            let to_response = |CommittedOffset { topic_partition: tp, mut result }| {
+                if is_pending(&tp) {
+                    result = Err(pending_offset_error(&tp));
+                } else if request.for_kafka_client
+                    && let Ok(Some(committed)) = &mut result
+                {
+                    // Kafka's tools subtract this offset from the log end. With its old epoch, it would look truncated.
+                    let next = image.offset_gaps_by_name(&tp).skip(committed.offset);
+                    if next != committed.offset {
+                        (committed.offset, committed.leader_epoch) = (next, None);
+                    }
+                }
+                CommittedOffset { topic_partition: tp, result }
             };
             let entry = match image.consumer_groups.get(&group) {
                 Some(entry) => Arc::clone(entry),
@@ -370,7 +380,7 @@ impl ConsumerGroupLayer {
                     let topic_partition = member_assignment_view::to_topic_partition(&image, *partition_id)?;
                     Some(CommittedOffset { topic_partition, result: Ok(Some(negative_commit(offset))) })
                 });
-                return Ok(all.chain(negative).filter(is_visible).map(reject_pending).collect());
+                return Ok(all.chain(negative).filter(is_visible).map(to_response).collect());
             }
             validate::check_partition_count(request.partitions.len())?;
             let offsets = request.partitions.into_iter().map(|tp| {
@@ -382,7 +392,7 @@ impl ConsumerGroupLayer {
                 });
                 CommittedOffset { topic_partition: tp, result }
             });
-            let mut offsets: Vec<CommittedOffset> = offsets.map(reject_pending).collect();
+            let mut offsets: Vec<CommittedOffset> = offsets.map(to_response).collect();
             if request.for_kafka_client && entry.member_count() > 0 {
                 self.fill_new_partition_offsets(&image, &group, &mut offsets, deadline).await?;
             }

@@ -3,6 +3,7 @@
 use engine::group::{
     Assignor, GroupPhase, Member, OffsetAndMetadata, RebalanceSummary, UnconsumedRecordLoss,
 };
+use engine::metadata::offset_gaps::OffsetGaps;
 use wire::api_error::ApiError;
 use wire::ids::{Generation, GroupId, MemberEpoch, MemberId, Offset, TopicPartition};
 
@@ -110,16 +111,28 @@ pub struct ConsumerLag {
 impl ConsumerLag {
     /// Computes the lag in a partition where `next` is the next offset to consume. Records between `next` and
     /// `log_start` count as lost.
-    pub(super) fn from_offsets(next: u64, log_start: u64, high_watermark: u64, age_ms: Option<u64>) -> Self {
-        let records = high_watermark.saturating_sub(next.max(log_start));
+    pub(super) fn from_offsets(
+        next: u64,
+        log_start: u64,
+        high_watermark: u64,
+        age_ms: Option<u64>,
+        gaps: &OffsetGaps,
+    ) -> Self {
+        let records = gaps.count_records(Offset(next.max(log_start))..Offset(high_watermark));
         let ms = age_ms.filter(|_| records > 0).unwrap_or(0);
-        Self { records, ms, lost: log_start.saturating_sub(next) }
+        Self { records, ms, lost: gaps.count_records(Offset(next)..Offset(log_start)) }
     }
 
     /// Includes the group's recorded loss in `lost`. `next` and `log_start` are the values passed to
     /// [`ConsumerLag::from_offsets`].
-    pub(super) fn with_loss(self, loss: &UnconsumedRecordLoss, next: Offset, log_start: Offset) -> Self {
-        Self { lost: loss.records.saturating_add(loss.uncounted(next, log_start)), ..self }
+    pub(super) fn with_loss(
+        self,
+        loss: &UnconsumedRecordLoss,
+        next: Offset,
+        log_start: Offset,
+        gaps: &OffsetGaps,
+    ) -> Self {
+        Self { lost: loss.records.saturating_add(loss.uncounted(next, log_start, gaps)), ..self }
     }
 
     pub(super) fn merge(self, other: Self) -> Self {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use engine::group::GroupWithOffsets;
 use engine::metadata::image::MetadataImage;
-use wire::ids::{MemberId, TopicIdPartition};
+use wire::ids::{MemberId, Offset, TopicIdPartition};
 
 use crate::groups::describe::group_partitions;
 
@@ -67,7 +67,9 @@ pub(crate) fn commit_progress<'a>(
         (
             partition_id,
             next,
-            previous_offset.map_or(0, |previous_offset| next.saturating_sub(previous_offset)),
+            previous_offset.map_or(0, |previous_offset| {
+                after.offset_gaps(partition_id).count_records(Offset(previous_offset)..Offset(next))
+            }),
         )
     })
 }

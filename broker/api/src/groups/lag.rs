@@ -56,10 +56,12 @@ fn group_position(
         _ => log_start,
     };
     let next = committed.unwrap_or(default_offset);
-    let lag = ConsumerLag::from_offsets(next.0, log_start.0, high_watermark.0, range.age_ms).with_loss(
+    let gaps = image.offset_gaps_by_name(&partition.topic_partition);
+    let lag = ConsumerLag::from_offsets(next.0, log_start.0, high_watermark.0, range.age_ms, gaps).with_loss(
         &partition.loss,
         next,
         log_start,
+        gaps,
     );
     GroupPartitionLag {
         log_start,
@@ -71,26 +73,24 @@ fn group_position(
 
 #[cfg(test)]
 mod tests {
+    use engine::metadata::offset_gaps::OffsetGaps;
+
     use super::*;
 
     #[test]
     fn lag_counts_stored_uncommitted_records() {
+        let lag = |next, start, end, age_ms| {
+            ConsumerLag::from_offsets(next, start, end, age_ms, &OffsetGaps::default())
+        };
+        assert_eq!(lag(5, 0, 10, Some(700)), ConsumerLag { records: 5, ms: 700, lost: 0 });
+        assert_eq!(lag(10, 0, 10, None), ConsumerLag::default());
+        assert_eq!(lag(2, 8, 10, Some(3)), ConsumerLag { records: 2, ms: 3, lost: 6 });
         assert_eq!(
-            ConsumerLag::from_offsets(5, 0, 10, Some(700)),
-            ConsumerLag { records: 5, ms: 700, lost: 0 }
-        );
-        assert_eq!(ConsumerLag::from_offsets(10, 0, 10, None), ConsumerLag::default());
-        assert_eq!(ConsumerLag::from_offsets(2, 8, 10, Some(3)), ConsumerLag { records: 2, ms: 3, lost: 6 });
-        assert_eq!(
-            ConsumerLag::from_offsets(2, 10, 10, None),
+            lag(2, 10, 10, None),
             ConsumerLag { lost: 8, ..ConsumerLag::default() },
             "nothing is left to read"
         );
-        assert_eq!(
-            ConsumerLag::from_offsets(12, 0, 10, Some(3)),
-            ConsumerLag::default(),
-            "a stale high watermark gives no lag"
-        );
+        assert_eq!(lag(12, 0, 10, Some(3)), ConsumerLag::default(), "a stale high watermark gives no lag");
         let sum =
             ConsumerLag { records: 1, ms: 9, lost: 2 }.merge(ConsumerLag { records: 4, ms: 2, lost: 1 });
         assert_eq!(sum, ConsumerLag { records: 5, ms: 9, lost: 3 });

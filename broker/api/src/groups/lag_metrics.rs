@@ -85,8 +85,9 @@ impl ConsumerGroupLayer {
                     let next = committed.or_else(default_offset).unwrap_or(start);
                     let age_ms = partition.unread_age_ms(self, next.max(start)).await;
                     let loss = losses.get(&partition.id).copied().unwrap_or_default();
-                    let lag = ConsumerLag::from_offsets(next.0, start.0, end.0, age_ms);
-                    total = total.merge(lag.with_loss(&loss, next, start));
+                    let gaps = image.offset_gaps(partition.id);
+                    let lag = ConsumerLag::from_offsets(next.0, start.0, end.0, age_ms, gaps);
+                    total = total.merge(lag.with_loss(&loss, next, start, gaps));
                     pairs += 1;
                 }
                 if let Some(topic) = super::member_assignment_view::topic_name(image, topic_id) {

@@ -125,7 +125,7 @@ async fn partition_offset_range(
     };
     let age_ms = match query.age_at_offset {
         Some(offset) => {
-            let offset = offset.max(replica.log_start());
+            let offset = image.offset_gaps(replica.topic_partition()).skip(offset.max(replica.log_start()));
             if offset < replica.local_start() && may_be_markers(&replica, offset, high_watermark) {
                 // Without these batches in the cache, a consumer that has read everything would appear to lag.
                 let wait =

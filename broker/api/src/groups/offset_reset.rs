@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use engine::group::GroupCommand;
 use engine::metadata::image::MetadataImage;
+use engine::metadata::offset_gaps::OffsetGaps;
 use engine::security::{AclOperation, ResourceKind};
 use futures::future::BoxFuture;
 use wire::api_error::ApiError;
@@ -115,7 +116,13 @@ impl ConsumerGroupLayer {
                 let entry = image.consumer_groups.get(&group);
                 let before =
                     entry.and_then(|entry| entry.committed(partition_id)).map(|committed| committed.offset);
-                let reset = compute_reset(topic_partition, before, request.target, range?);
+                let reset = compute_reset(
+                    topic_partition,
+                    before,
+                    request.target,
+                    range?,
+                    image.offset_gaps(partition_id),
+                );
                 offsets.push((partition_id, reset.after));
                 resets.push(reset);
             }
@@ -169,6 +176,7 @@ pub(crate) fn compute_reset(
     before: Option<Offset>,
     target: ResetTarget,
     range: PartitionOffsetRange,
+    gaps: &OffsetGaps,
 ) -> PartitionResetResult {
     let PartitionOffsetRange { log_start, high_watermark, offset_at_time, .. } = range;
     let requested = match target {
@@ -176,8 +184,9 @@ pub(crate) fn compute_reset(
         ResetTarget::Latest => high_watermark,
         ResetTarget::Offset(offset) => offset,
         ResetTarget::TimestampMs(_) => offset_at_time.unwrap_or(high_watermark),
-        ResetTarget::BeforeEnd(count) => Offset(high_watermark.0.saturating_sub(count)),
-        ResetTarget::ShiftBy(delta) => Offset(before.unwrap_or(log_start).0.saturating_add_signed(delta)),
+        ResetTarget::BeforeEnd(count) => gaps.rewind(high_watermark, count),
+        ResetTarget::ShiftBy(delta @ ..0) => gaps.rewind(before.unwrap_or(log_start), delta.unsigned_abs()),
+        ResetTarget::ShiftBy(delta) => gaps.advance(before.unwrap_or(log_start), delta.unsigned_abs()),
     };
     let after = requested.clamp(log_start, high_watermark.max(log_start));
     PartitionResetResult { topic_partition, before, after, log_start, high_watermark }
@@ -213,12 +222,25 @@ mod tests {
             (ResetTarget::ShiftBy(i64::MAX), Some(50), 100),
         ];
         for (target, before, after) in cases {
-            let reset = compute_reset(topic_partition.clone(), before.map(Offset), target, range);
+            let reset = compute_reset(
+                topic_partition.clone(),
+                before.map(Offset),
+                target,
+                range,
+                &OffsetGaps::default(),
+            );
             assert_eq!(reset.after, Offset(after), "{target:?} from {before:?}");
         }
         let no_match = PartitionOffsetRange { offset_at_time: None, ..range };
         assert_eq!(
-            compute_reset(topic_partition, None, ResetTarget::TimestampMs(9), no_match).after,
+            compute_reset(
+                topic_partition,
+                None,
+                ResetTarget::TimestampMs(9),
+                no_match,
+                &OffsetGaps::default()
+            )
+            .after,
             Offset(100),
             "a timestamp after the last record resets to the end"
         );

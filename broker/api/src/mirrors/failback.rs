@@ -64,8 +64,9 @@ impl MirrorLayer {
                 ));
             };
             let received = if was_copied_from_source { state.copied_end.0 } else { 0 };
-            total = total.saturating_add(state.records_from(0));
-            local_only = local_only.saturating_add(state.records_from(sent.max(received)));
+            total = total.saturating_add(state.records_from(0, image.offset_gaps(id)));
+            local_only =
+                local_only.saturating_add(state.records_from(sent.max(received), image.offset_gaps(id)));
             is_kept &= has_copy && sent == state.end.0;
         }
         (!is_kept).then(|| {

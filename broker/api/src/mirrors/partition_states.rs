@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use engine::metadata::image::MetadataImage;
 use engine::metadata::mirror::TopicRole;
+use engine::metadata::offset_gaps::OffsetGaps;
 use futures::future::{BoxFuture, join_all};
 use tokio::time::Instant;
 use wire::ids::{BrokerId, LeaderEpoch, Offset, TopicId, TopicIdPartition};
@@ -39,8 +40,8 @@ pub struct PartitionCopyState {
 
 impl PartitionCopyState {
     /// Number of stored offsets from `offset` on.
-    pub(super) fn records_from(&self, offset: u64) -> u64 {
-        self.end.0.saturating_sub(self.log_start.0.max(offset))
+    pub(super) fn records_from(&self, offset: u64, gaps: &OffsetGaps) -> u64 {
+        gaps.count_records(self.log_start.max(Offset(offset))..self.end)
     }
 }
 

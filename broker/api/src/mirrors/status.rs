@@ -255,7 +255,7 @@ impl<'a> ProgressView<'a> {
             lag_unknown: if is_promoted { !is_copying } else { !is_current },
             local_records: stored
                 .iter()
-                .map(|id| self.states.get(id).map(|state| state.records_from(0)))
+                .map(|id| self.states.get(id).map(|state| state.records_from(0, self.image.offset_gaps(*id))))
                 .sum(),
             is_source_sealed: self
                 .source

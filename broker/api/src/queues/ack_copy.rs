@@ -16,6 +16,7 @@ use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{PartitionIndex, TopicPartition};
+use wire::limits::OFFSET_GAP_MIN;
 use wire::pb;
 
 use super::ack_export_import::ACK_CHUNK_SIZE;
@@ -97,7 +98,23 @@ impl QueueLayer {
         progress: PartitionAckProgress,
     ) -> Result<(), ApiError> {
         let PartitionAckProgress { topic_partition, floor, acked, unfinished } = progress;
-        let mut offsets = acked.into_iter().flat_map(|(first, end)| first..end);
+        let mut stored = OffsetRanges::default();
+        for (mut first, end) in acked {
+            // Only the log shows which offsets of a long range have records.
+            while end.saturating_sub(first) >= OFFSET_GAP_MIN {
+                let (records, next) = self
+                    .read_unacked(&topic_partition, first, &stored, Instant::now() + PEER_RPC_TIMEOUT)
+                    .await?;
+                if next <= first {
+                    return Err(not_leader_error());
+                }
+                let offsets = records.iter().map(|record| record.offset.0).filter(|offset| *offset < end);
+                offsets.for_each(|offset| stored.add(offset, offset + 1));
+                first = next;
+            }
+            stored.add(first, end);
+        }
+        let mut offsets = Vec::from_iter(stored.iter()).into_iter().flat_map(|(first, end)| first..end);
         let mut change = AdminAckStateChange::Seek(floor, unfinished);
         loop {
             self.update_acks(queue, &topic_partition, change, Instant::now() + PEER_RPC_TIMEOUT).await?;

@@ -5,13 +5,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use engine::metadata::feature_level;
+use engine::metadata::offset_gaps::OffsetGaps;
 use engine::partition::Replica;
 use engine::queue::{QueueDefinition, QueueOrigin};
 use futures::future::{BoxFuture, join_all};
 use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
-use wire::ids::TopicPartition;
+use wire::ids::{Offset, TopicPartition};
 
 use crate::queues::unfinished_records::{MAX_RETRIES, UnfinishedRecords};
 use crate::queues::{AdminAckStateChange, QueueLayer, QueueReportOptions};
@@ -160,7 +161,8 @@ impl QueueLayer {
                     let message = format!("queue {name:?} does not read topic {:?}", tp.topic);
                     return Err(ApiError::new(ErrorCode::InvalidRequest, message));
                 }
-                let offsets = expand_ranges(&acked)?;
+                let offsets =
+                    expand_ranges(&acked, self.access.deps().metadata.image().offset_gaps_by_name(&tp))?;
                 if unfinished.retries.len() > MAX_RETRIES {
                     let message = format!("a request can have at most {MAX_RETRIES} retries");
                     return Err(ApiError::new(ErrorCode::InvalidRequest, message));
@@ -201,9 +203,10 @@ impl QueueLayer {
     }
 }
 
-/// Validates the ranges and expands them into individual offsets.
-fn expand_ranges(ranges: &[(u64, u64)]) -> Result<Vec<u64>, ApiError> {
-    let count = ranges.iter().fold(0_u64, |sum, (first, end)| sum.saturating_add(end.saturating_sub(*first)));
+/// Validates the ranges and expands them into individual offsets. The queue acknowledges gaps when it reads them.
+fn expand_ranges(ranges: &[(u64, u64)], gaps: &OffsetGaps) -> Result<Vec<u64>, ApiError> {
+    let counts = ranges.iter().map(|(first, end)| gaps.count_records(Offset(*first)..Offset(*end)));
+    let count = counts.clone().fold(0, u64::saturating_add);
     if count > MAX_ACKED_OFFSETS {
         let message = format!("a request can acknowledge at most {MAX_ACKED_OFFSETS} records, got {count}");
         return Err(ApiError::new(ErrorCode::InvalidRequest, message)
@@ -215,7 +218,10 @@ fn expand_ranges(ranges: &[(u64, u64)]) -> Result<Vec<u64>, ApiError> {
             "invalid offset range: the end must be greater than the start",
         ));
     }
-    Ok(ranges.iter().flat_map(|(first, end)| *first..*end).collect())
+    let offsets = ranges.iter().zip(counts).flat_map(|((first, _), count)| {
+        (0..count).map(|index| gaps.skip(gaps.advance(Offset(*first), index)).0)
+    });
+    Ok(offsets.collect())
 }
 
 #[cfg(test)]
@@ -224,6 +230,10 @@ mod tests {
 
     #[test]
     fn ranges_must_be_ascending_and_within_the_limit() {
+        let mut gaps = OffsetGaps::default();
+        gaps.insert(Offset(1 << 20)..Offset(1 << 41));
+        let expand_ranges = |ranges: &[(u64, u64)]| expand_ranges(ranges, &gaps);
+        assert_eq!(expand_ranges(&[((1 << 20) - 1, (1 << 41) + 1)]), Ok(vec![(1 << 20) - 1, 1 << 41]));
         assert_eq!(expand_ranges(&[(3, 5), (9, 10)]), Ok(vec![3, 4, 9]));
         assert!(expand_ranges(&[(5, 5)]).is_err() && expand_ranges(&[(6, 5)]).is_err());
         assert!(

@@ -112,7 +112,9 @@ impl QueueLayer {
         for ((tp, to), bounds) in targets.into_iter().zip(bounds) {
             let before = status.get(&tp).map(|status| Offset(status.floor));
             let is_reported = status.get(&tp).is_some_and(|status| status.is_initialized);
-            let result = match bounds.map(|bounds| compute_reset(tp.clone(), before, to, bounds)) {
+            let result = match bounds
+                .map(|bounds| compute_reset(tp.clone(), before, to, bounds, image.offset_gaps_by_name(&tp)))
+            {
                 Ok(_) if !is_reported && matches!(to, ResetTarget::ShiftBy(_)) => {
                     let message = format!("the leader of {tp} did not report the queue's position");
                     Err(ApiError::new(ErrorCode::Unavailable, message).retry_after_ms(200))

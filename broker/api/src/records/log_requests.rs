@@ -3,6 +3,7 @@
 
 use engine::metadata::command_error::MetadataCommandError;
 use engine::metadata::feature_level;
+use engine::metadata::offset_gaps::OffsetGaps;
 use engine::partition::{Isolation, ProducerDescription};
 use futures::future::BoxFuture;
 use wire::api_error::ApiError;
@@ -158,6 +159,12 @@ impl RecordsLayer {
                 replica.delete_before(before, deadline).await
             },
         )
+    }
+
+    /// Returns the offsets of a partition that do not count as records, without authorization.
+    #[must_use]
+    pub fn offset_gaps(&self, tp: &TopicPartition) -> OffsetGaps {
+        self.access.deps().metadata.image().offset_gaps_by_name(tp).clone()
     }
 
     /// The log start offset of the local replica, for the response to a write that has succeeded.

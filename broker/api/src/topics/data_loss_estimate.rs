@@ -142,14 +142,16 @@ impl TopicLayer {
         for partition in &request.partitions {
             let replica = self.routing.replica(&image, topic, PartitionIndex(*partition))?;
             let offsets = (replica.log_start().0, replica.last_stable_offset().0);
-            let stored = offsets.1.saturating_sub(offsets.0);
-            let by_time =
-                request.retention_ms.map(|ms| expired_by_time(&replica, offsets, ms, self.access.now_ms()));
+            let gaps = image.offset_gaps(replica.topic_partition());
+            let count_before = |end| gaps.count_records(Offset(offsets.0)..Offset(end));
+            let stored = count_before(offsets.1);
+            let by_time = request
+                .retention_ms
+                .map(|ms| count_before(first_retained_offset(&replica, offsets, ms, self.access.now_ms())));
             let by_size = request.retention_bytes.map(|bytes| {
                 expired_by_size(stored, replica.estimate_bytes(Offset(0)..Offset(u64::MAX)), bytes)
             });
-            let remote_only =
-                request.discards_remote.then(|| replica.local_start().0.saturating_sub(offsets.0));
+            let remote_only = request.discards_remote.then(|| count_before(replica.local_start().0));
             total.add(stored, by_time.max(by_size).max(remote_only).unwrap_or(0));
         }
         Ok(total)
@@ -191,7 +193,7 @@ fn compaction_effect(before: &CleanupPolicy, after: &CleanupPolicy) -> Option<&'
 }
 
 /// Binary search for the first record that outlives [`HORIZON_MS`]. A record without a known append time counts as expired.
-fn expired_by_time(replica: &Replica, (start, end): (u64, u64), retention_ms: u64, now_ms: i64) -> u64 {
+fn first_retained_offset(replica: &Replica, (start, end): (u64, u64), retention_ms: u64, now_ms: i64) -> u64 {
     let cutoff_ms = now_ms.saturating_add(HORIZON_MS).saturating_sub_unsigned(retention_ms);
     let (mut low, mut high) = (start, end);
     while low < high {
@@ -203,7 +205,7 @@ fn expired_by_time(replica: &Replica, (start, end): (u64, u64), retention_ms: u6
             high = middle;
         }
     }
-    low - start
+    low
 }
 
 /// Number of records beyond the size limit, assuming that all records have the same size.

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use wire::ids::{Offset, TopicIdPartition};
 
 use super::committed_offsets::OffsetAndMetadata;
+use crate::metadata::offset_gaps::OffsetGaps;
 
 /// The records that a group has lost in one partition. Field order is part of the stored format.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -40,8 +41,8 @@ pub type RecordLossByPartition = BTreeMap<TopicIdPartition, UnconsumedRecordLoss
 impl UnconsumedRecordLoss {
     /// The number of removed records at or after `next`, the group's next offset, that `records` does not include yet.
     #[must_use]
-    pub fn uncounted(&self, next: Offset, log_start: Offset) -> u64 {
-        log_start.0.saturating_sub(next.max(self.counted_to).0)
+    pub fn uncounted(&self, next: Offset, log_start: Offset, gaps: &OffsetGaps) -> u64 {
+        gaps.count_records(next.max(self.counted_to)..log_start)
     }
 }
 

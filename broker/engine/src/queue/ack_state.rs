@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::ack_change::{AckChange, AckCopy, RecordRetryState, TransferredLease, ack_checksum};
 use super::offset_ranges::OffsetRanges;
 use super::settings::QueueId;
+use crate::metadata::offset_gaps::OffsetGaps;
 
 /// Envelope kind of an ack state in a replica's state file.
 const ENVELOPE_KIND: u8 = 21;
@@ -47,8 +48,8 @@ impl AckState {
 
     /// Number of unacknowledged records in a partition whose end offset is `end`.
     #[must_use]
-    pub fn backlog_until(&self, end: u64) -> u64 {
-        end.saturating_sub(self.floor).saturating_sub(self.done.count())
+    pub fn backlog_until(&self, end: u64, gaps: &OffsetGaps) -> u64 {
+        self.done.count_missing((self.floor, end), gaps)
     }
 
     /// The [`ack_checksum`] of the acknowledgements.

@@ -40,6 +40,7 @@ use super::dispatcher_types::{
 };
 use super::key_order::RecordQueuesByKey;
 use super::offset_ranges::OffsetRanges;
+use crate::metadata::offset_gaps::OffsetGaps;
 
 /// Maximum number of unacknowledged records that one dispatcher tracks. At the limit, the queue stops
 /// reading.
@@ -89,7 +90,7 @@ pub struct QueueDispatcher {
     lost: u64,
     lost_ms: i64,
     /// Offsets at or above `next_offset` that workers acknowledged with a lease from an earlier dispatcher.
-    acked_unread: BTreeSet<u64>,
+    acked_unread: OffsetRanges,
     /// The final lease of each recently completed record, so that only its holder can repeat the
     /// acknowledgement.
     final_leases: BTreeMap<u64, u64>,
@@ -132,7 +133,7 @@ impl QueueDispatcher {
             dead_letters: Vec::new(),
             lost: 0,
             lost_ms: 0,
-            acked_unread: BTreeSet::new(),
+            acked_unread: OffsetRanges::default(),
             final_leases: BTreeMap::new(),
             final_lease_order: VecDeque::new(),
             cancelled: BTreeSet::new(),
@@ -178,7 +179,7 @@ impl QueueDispatcher {
         self.done.remove_below(self.next_offset);
         self.retries = self.retries.split_off(&self.next_offset);
         self.unread_leases = self.unread_leases.split_off(&self.next_offset);
-        self.acked_unread = self.acked_unread.split_off(&self.next_offset);
+        self.acked_unread.remove_below(self.next_offset);
     }
 
     /// Offsets from [`QueueDispatcher::next_offset`] up to `end` that an earlier dispatcher chose to dead-letter
@@ -198,7 +199,7 @@ impl QueueDispatcher {
             return;
         }
         let retry = self.retries.remove(&offset).unwrap_or_default();
-        let is_acked = self.acked_unread.contains(&offset);
+        let is_acked = self.acked_unread.contains(offset);
         let held = self.unread_leases.remove(&offset).filter(|_| !is_acked && !retry.rejected);
         self.advance_to(offset + 1);
         let due_ms = due_ms.max(retry.due_ms);
@@ -232,15 +233,13 @@ impl QueueDispatcher {
 
     /// Drops all records below `log_start`, the new log start offset, and counts the unacknowledged ones as
     /// lost.
-    pub fn truncate_before(&mut self, log_start: u64, now_ms: i64) {
+    pub fn truncate_before(&mut self, log_start: u64, gaps: &OffsetGaps, now_ms: i64) {
         let lost_before = self.lost;
         if log_start > self.next_offset {
-            let (unread, acked_before) = (log_start - self.next_offset, self.done.count());
-            let had_records = !skips_to_initial_offset(Offset(self.next_offset), Offset(log_start));
-            self.advance_to(log_start);
-            if had_records {
-                self.lost += unread.saturating_sub(acked_before - self.done.count());
+            if !skips_to_initial_offset(Offset(self.next_offset), Offset(log_start)) {
+                self.lost += self.done.count_missing((self.next_offset, log_start), gaps);
             }
+            self.advance_to(log_start);
         }
         let is_lost = |entry: &UnackedRecord| {
             entry.state != RecordDeliveryState::Completing

@@ -3,6 +3,9 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use wire::ids::Offset;
+
+use crate::metadata::offset_gaps::OffsetGaps;
 
 /// A set of offsets, held as half-open ranges that neither overlap nor touch.
 ///
@@ -93,6 +96,13 @@ impl OffsetRanges {
     #[must_use]
     pub fn count(&self) -> u64 {
         self.0.iter().map(|(first, end)| end - first).sum()
+    }
+
+    /// Number of offsets in `first..end` that are neither in the set nor in a gap.
+    #[must_use]
+    pub fn count_missing(&self, (first, end): (u64, u64), gaps: &OffsetGaps) -> u64 {
+        let count = |(from, to): (u64, u64)| gaps.count_records(Offset(from.max(first))..Offset(to.min(end)));
+        count((first, end)).saturating_sub(self.iter().map(count).sum())
     }
 
     /// Number of ranges.

@@ -4,9 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
 use uuid::Uuid;
-use wire::ids::TopicId;
+use wire::ids::{Offset, TopicId};
 
 use super::*;
+use crate::metadata::offset_gaps::OffsetGaps;
 
 mod crash_isolation;
 mod worker_protection;
@@ -122,7 +123,7 @@ impl SimulatedPartition {
                 let start = (self.log_start + count).min(self.keys.len() as u64);
                 self.log_start = start;
                 self.ack_states.truncate_before(start);
-                self.dispatcher.truncate_before(start, self.now_ms);
+                self.dispatcher.truncate_before(start, &OffsetGaps::default(), self.now_ms);
                 self.confirmed.extend(0..start);
             }
             SimulatedQueueEvent::Ack(index) => self.settle(*index, false),
@@ -630,14 +631,19 @@ fn seek_makes_all_later_records_unacknowledged() {
     ack_states.apply(QUEUE, &AckChange::Done(vec![(10, 11), (13, 14)]));
     let ack_state = ack_states.get(QUEUE).unwrap();
     assert_eq!(
-        (ack_state.metadata_version, ack_state.floor, ack_state.backlog_until(20), ack_state.retries.len()),
+        (
+            ack_state.metadata_version,
+            ack_state.floor,
+            ack_state.backlog_until(20, &OffsetGaps::default()),
+            ack_state.retries.len()
+        ),
         (3, 11, 8, 1)
     );
     ack_states.truncate_before(13);
     assert_eq!(ack_states.get(QUEUE).unwrap().floor, 14);
     ack_states.apply(QUEUE, &AckChange::Seek(2));
     let ack_state = ack_states.get(QUEUE).unwrap();
-    assert_eq!((ack_state.backlog_until(20), ack_state.seeks), (18, 1));
+    assert_eq!((ack_state.backlog_until(20, &OffsetGaps::default()), ack_state.seeks), (18, 1));
     ack_states.apply(QUEUE, &AckChange::Close);
     assert!(ack_states.is_empty());
 }
@@ -669,16 +675,32 @@ fn records_removed_before_acknowledgement_count_as_lost() {
     for delivery in dispatcher.lease_records(options, 1) {
         dispatcher.acknowledge(delivery.offset, delivery.lease);
     }
-    dispatcher.truncate_before(5, 1);
+    dispatcher.truncate_before(5, &OffsetGaps::default(), 1);
     assert_eq!(dispatcher.lost_count(), 2, "three of the five removed records were acknowledged");
-    dispatcher.truncate_before(30, 9);
+    dispatcher.truncate_before(30, &OffsetGaps::default(), 9);
     assert_eq!(
         (dispatcher.lost_count(), dispatcher.lost_ms()),
         (27, 9),
         "unread records should count as lost too"
     );
-    dispatcher.truncate_before(30, 20);
+    dispatcher.truncate_before(30, &OffsetGaps::default(), 20);
     assert_eq!(dispatcher.lost_ms(), 9);
-    dispatcher.truncate_before(1_800_000_000_000_000, 30);
+    dispatcher.truncate_before(1_800_000_000_000_000, &OffsetGaps::default(), 30);
     assert_eq!(dispatcher.lost_count(), 27, "a copy of a recreated topic has skipped to its initial offset");
+}
+
+#[test]
+fn gap_is_neither_backlog_nor_lost() {
+    let (mut gaps, end) = (OffsetGaps::default(), 1 << 41);
+    gaps.insert(Offset(10)..Offset(end));
+    for (acked, unacked) in [((2, 3), 14), ((8, 1 << 31), 13), ((8, end + 1), 12)] {
+        let state = AckState { done: [acked].into_iter().collect(), ..AckState::default() };
+        assert_eq!(state.backlog_until(end + 5, &gaps), unacked);
+        let mut dispatcher =
+            QueueDispatcher::new(&AckState::default(), DeliveryPolicy { keyed: false, max_attempts: 0 }, 0);
+        dispatcher.cancel_unread(acked);
+        dispatcher.on_range_committed(acked, 1);
+        dispatcher.truncate_before(end + 5, &gaps, 1);
+        assert_eq!(dispatcher.lost_count(), unacked);
+    }
 }

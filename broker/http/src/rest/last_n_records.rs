@@ -7,11 +7,12 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use api::OffsetGaps;
 use futures::TryStreamExt as _;
 use futures::stream::BoxStream;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
-use wire::ids::TopicPartition;
+use wire::ids::{Offset, TopicPartition};
 
 use super::record_json::RecordWithTopicPartition;
 
@@ -34,12 +35,19 @@ struct PartitionTailSearch {
 /// `logs` holds the offset range of each partition.
 pub(crate) async fn find_newest(
     read: impl Fn(Vec<(TopicPartition, Range<u64>)>) -> RecordChunkStream,
+    gaps: impl Fn(&TopicPartition) -> OffsetGaps,
     partitions: &[TopicPartition],
     logs: &[Range<u64>],
     count: u64,
 ) -> Result<Vec<u64>, ApiError> {
-    let lengths = || logs.iter().map(|log| log.end.saturating_sub(log.start));
-    let by_offsets = || logs.iter().map(|log| window_start(log, count)).collect();
+    let lengths = || {
+        partitions
+            .iter()
+            .zip(logs)
+            .map(|(tp, log)| gaps(tp).count_records(Offset(log.start)..Offset(log.end)))
+    };
+    let by_offsets =
+        || partitions.iter().zip(logs).map(|(tp, log)| window_start(log, count, &gaps(tp))).collect();
     if count == 0 || lengths().sum::<u64>() <= count {
         return Ok(by_offsets());
     }
@@ -62,7 +70,7 @@ pub(crate) async fn find_newest(
     while !searches.is_empty() {
         let mut ranges = Vec::new();
         for (tp, search) in &mut searches {
-            let start = window_start(&search.unread, window);
+            let start = window_start(&search.unread, window, &gaps(tp));
             ranges.push(((*tp).clone(), start..search.unread.end));
             search.unread.end = start;
         }
@@ -88,7 +96,7 @@ pub(crate) async fn find_newest(
     Ok(partitions.iter().zip(logs).map(start_offset).collect())
 }
 
-/// Start of the last `length` offsets of a range.
-fn window_start(offsets: &Range<u64>, length: u64) -> u64 {
-    offsets.end.saturating_sub(length).max(offsets.start)
+/// Start of the last `length` offsets of a range that are outside the gaps.
+pub(crate) fn window_start(offsets: &Range<u64>, length: u64, gaps: &OffsetGaps) -> u64 {
+    gaps.rewind(Offset(offsets.end), length).0.max(offsets.start)
 }

@@ -149,6 +149,8 @@ document! {
         log_start_offset: Option<u64> = None,
         /// The offset after the last record.
         high_watermark: Option<u64> = None,
+        /// Number of offsets between these two, without the gaps that recoveries have left.
+        records: Option<u64> = None,
         /// Size on the leader's disk, in bytes.
         size_bytes: Option<u64> = None,
         /// The first offset that is read from the leader's disk. Earlier records are read from remote storage.
@@ -172,7 +174,7 @@ impl TopicDocument {
     }
 
     /// Fills in the offsets and sizes that the partition leaders report.
-    fn add_leader_stats(&mut self, replicas: &[ReplicaDescription]) {
+    fn add_leader_stats(&mut self, api: &api::Api, replicas: &[ReplicaDescription]) {
         for partition in &mut self.partitions {
             let is_leader = |replica: &&ReplicaDescription| {
                 replica.topic_partition.partition.0 == partition.partition
@@ -182,6 +184,8 @@ impl TopicDocument {
             if let Some(leader) = replicas.iter().find(is_leader) {
                 partition.log_start_offset = Some(leader.log_start.0);
                 partition.high_watermark = Some(leader.last_stable_offset.0);
+                let gaps = api.records.offset_gaps(&leader.topic_partition);
+                partition.records = Some(gaps.count_records(leader.log_start..leader.last_stable_offset));
                 partition.size_bytes = Some(leader.size_bytes);
                 partition.local_start_offset = Some(leader.local_start.0);
                 partition.remote_end_offset = leader.remote_end.map(|offset| offset.0);
@@ -315,7 +319,7 @@ async fn describe(req: RestRequest) -> Result<JsonResponse<TopicDocument>, HttpP
     let name = req.path_param("topic");
     let mut topic = TopicDocument::from(argument_lookup::find_topic(&req.api, &req.context, &name).await?);
     let request = DescribePartitionsRequest { topic: Some(name), ..Default::default() };
-    topic.add_leader_stats(&req.api.describe_partitions(&req.context, request).await?);
+    topic.add_leader_stats(&req.api, &req.api.describe_partitions(&req.context, request).await?);
     Ok(topic.into())
 }
 

@@ -17,6 +17,7 @@ use wire::topic_name::AUDIT;
 use self::args::{AuditCommand, AuditFilter};
 use super::format_helpers::non_empty;
 use crate::command::consume::notices::NoticeReporter;
+use crate::command::consume::offset_ranges::find_last_records;
 use crate::context::CommandContext;
 use crate::exit_codes::CommandFailure;
 use crate::output::{
@@ -60,7 +61,11 @@ pub(crate) async fn run(context: &CommandContext, command: AuditCommand) -> Resu
     match command {
         AuditCommand::Tail { count, follow } => {
             let end = reader.find_offset(Position::Latest).await?;
-            reader.seek(end.saturating_sub(count))?;
+            let (log, partition) =
+                (reader.find_offset(Position::Earliest).await?..end, AuditLogReader::topic_partition());
+            reader.seek(
+                Box::pin(find_last_records((&client, context.timeout()), &partition, log, count)).await?,
+            )?;
             let entries = reader.read(end, usize::MAX, |_| true).await?;
             if !follow {
                 return show(context, entries);

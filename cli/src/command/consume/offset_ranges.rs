@@ -9,6 +9,7 @@ use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::PartitionIndex;
+use wire::limits::OFFSET_GAP_MIN;
 use wire::place::{LogPosition, Range};
 
 use super::args::ConsumeArgs;
@@ -224,7 +225,7 @@ impl<'a> SelectedPartitionOffsets<'a> {
 /// Finds the offset at which the last `count` records in the range `unread` start. Transaction markers,
 /// aborted batches and compaction leave gaps between offsets, so the partition is read backwards, in windows
 /// of doubling size, until enough records are found.
-async fn find_last_records(
+pub(crate) async fn find_last_records(
     (client, timeout): (&Client, Duration),
     topic_partition: &TopicPartition,
     mut unread: std::ops::Range<u64>,
@@ -233,12 +234,8 @@ async fn find_last_records(
     let mut consumer = client.consumer(ConsumerConfig::default()).map_err(ClientError::into_api)?;
     let notices = NoticeReporter::default();
     consumer.on_notice(notices.listener());
-    let (mut missing, mut window) = (count, count);
-    while missing > 0 {
-        if unread.end.saturating_sub(unread.start) <= missing {
-            return Ok(unread.start);
-        }
-        let start = unread.end.saturating_sub(window).max(unread.start);
+    // Returns the offsets of the last `limit` records in `start..end`, or without a limit, those of the first poll.
+    let mut read = async |start: u64, end: u64, limit: Option<u64>| {
         consumer
             .assign([(topic_partition.topic.as_str(), topic_partition.partition.0)])
             .await
@@ -247,11 +244,15 @@ async fn find_last_records(
             .seek(&topic_partition.topic, topic_partition.partition.0, Position::Offset(start))
             .map_err(ClientError::into_api)?;
         let (mut found, mut next, mut last_progress) = (VecDeque::new(), start, Instant::now());
-        while next < unread.end {
+        while next < end && (limit.is_some() || found.is_empty()) {
             let records = consumer.poll(SEARCH_POLL_TIMEOUT).await.map_err(ClientError::into_api)?;
             notices.record_progress(&records);
-            found.extend(records.iter().map(|record| record.offset).filter(|offset| *offset < unread.end));
-            found.drain(..found.len().saturating_sub(usize::try_from(missing).unwrap_or(usize::MAX)));
+            found.extend(records.iter().map(|record| record.offset).filter(|offset| *offset < end));
+            found.drain(
+                ..found.len().saturating_sub(
+                    limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX),
+                ),
+            );
             match consumer.positions().remove(topic_partition).flatten().filter(|position| *position > next) {
                 Some(position) => (next, last_progress) = (position, Instant::now()),
                 None if last_progress.elapsed() > timeout => {
@@ -263,9 +264,30 @@ async fn find_last_records(
                 None => {}
             }
         }
+        Ok(found)
+    };
+    let (mut missing, mut window) = (count, count);
+    while missing > 0 {
+        if unread.end.saturating_sub(unread.start) <= missing {
+            return Ok(unread.start);
+        }
+        let start = unread.end.saturating_sub(window).max(unread.start);
+        let found = read(start, unread.end, Some(missing)).await?;
         missing -= found.len() as u64;
         unread.end = found.front().copied().unwrap_or(start);
         window = window.saturating_mul(2);
+        if found.is_empty() && window >= OFFSET_GAP_MIN {
+            // A window that has grown to the size of a gap would cover the whole log, so bisect to find the gap's start.
+            let mut low = unread.start;
+            while low < unread.end {
+                let middle = low.midpoint(unread.end);
+                match read(middle, unread.end, None).await?.back() {
+                    Some(last) => low = last + 1,
+                    None => unread.end = middle,
+                }
+            }
+            window = missing;
+        }
     }
     Ok(unread.end)
 }

@@ -55,7 +55,8 @@ fn check_no_gaps(
     let mut first = None;
     let mut missing = 0;
     for offset in response.recs.iter().map(|record| record.off).chain([response.hw]) {
-        if offset > expected {
+        // A recovery skips more offsets on purpose. The records that it lost are reported separately.
+        if (1..wire::limits::OFFSET_GAP_MIN).contains(&offset.saturating_sub(expected)) {
             first = first.or(Some(expected));
             missing += offset - expected;
         }

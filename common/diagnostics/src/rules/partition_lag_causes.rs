@@ -135,7 +135,9 @@ impl LaggingPartition<'_> {
         if !is_ahead || since_commit_ms.is_some_and(|since_commit_ms| since_commit_ms < COMMIT_STALL_MS) {
             return None;
         }
-        let uncommitted_count = format_count(reader.read.saturating_sub(self.progress.next_offset()));
+        // Unlike a difference of offsets, the lag excludes gaps.
+        let uncommitted_count =
+            format_count((reader.read - self.progress.next_offset()).min(self.progress.lag));
         let text = match committed {
             None => format!(
                 "{} fetched {uncommitted_count} records from {} but has never committed an offset",

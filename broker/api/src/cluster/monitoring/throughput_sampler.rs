@@ -4,12 +4,14 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use engine::metadata::image::BrokerState;
-use engine::partition::Isolation;
+use engine::metadata::image::MetadataImage;
+use engine::partition::{Isolation, Replica};
 use engine::runtime::TaskScope;
 use futures::future::{BoxFuture, join_all};
 use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::ids::{BrokerId, Offset, RaftGroupId};
+use wire::limits::OFFSET_GAP_MIN;
 
 use crate::access::auth::authorize::CLUSTER_RESOURCE;
 use crate::cluster::monitoring::throughput_history::{
@@ -157,9 +159,9 @@ impl Api {
                     .get(&partition.group)
                     .copied()
                     .or_else(|| is_new(partition.group).then_some(0));
-                let records = previous_end.map_or(0, |previous_end| end.saturating_sub(previous_end));
+                let records = count_appended(&image, &replica, previous_end, end);
                 counts.records_in += records;
-                let written = Offset(end - records)..Offset(end);
+                let written = Offset(previous_end.unwrap_or(end))..Offset(end);
                 let bytes = if records == 0 { 0 } else { replica.estimate_bytes(written) };
                 appended.insert(partition.group, (records, bytes));
                 counts.bytes_in += bytes;
@@ -173,4 +175,17 @@ impl Api {
         }
         (ends, appended, topics)
     }
+}
+
+/// Returns the number of records that a partition has received since the previous sample, or 0 if that is unknown.
+pub(super) fn count_appended(
+    image: &MetadataImage,
+    replica: &Replica,
+    previous_end: Option<u64>,
+    end: u64,
+) -> u64 {
+    let offsets = Offset(previous_end.unwrap_or(end))..Offset(end);
+    let records = image.offset_gaps(replica.topic_partition()).count_records(offsets.clone());
+    // A gap reaches the log before the metadata lists it.
+    if records >= OFFSET_GAP_MIN && records > replica.estimate_bytes(offsets) { 0 } else { records }
 }

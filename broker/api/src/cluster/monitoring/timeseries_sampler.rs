@@ -7,8 +7,9 @@ use engine::metadata::image::{BrokerState, MetadataImage};
 use futures::future::{BoxFuture, join_all};
 use tokio::time::Instant;
 use wire::api_error::ApiError;
-use wire::ids::{BrokerId, RaftGroupId};
+use wire::ids::{BrokerId, Offset, RaftGroupId};
 
+use super::throughput_sampler::count_appended;
 use crate::access::auth::authorize::CLUSTER_RESOURCE;
 use crate::cluster::monitoring::throughput_history::TopicTraffic;
 use crate::cluster::monitoring::timeseries::{
@@ -123,13 +124,16 @@ impl Api {
                 let previous_end = previous_ends.get(&partition.group).copied();
                 let previous_end =
                     previous_end.or_else(|| previous_image.group(partition.group).is_none().then_some(0));
-                let written = previous_end.map_or(0, |previous_end| end.saturating_sub(previous_end));
+                let Some(replica) =
+                    self.access.deps().partitions.get(partition_id.topic, partition_id.partition)
+                else {
+                    continue;
+                };
+                let written = count_appended(&image, &replica, previous_end, *end);
                 // Records that retention has deleted do not count as lag.
-                let replica = self.access.deps().partitions.get(partition_id.topic, partition_id.partition);
-                let next_offset =
-                    replica.map_or(next_offset, |replica| next_offset.max(replica.log_start().0));
+                let unread = Offset(next_offset).max(replica.log_start())..Offset(*end);
                 sums.iter_mut()
-                    .zip([written, committed, end.saturating_sub(next_offset)])
+                    .zip([written, committed, image.offset_gaps(partition_id).count_records(unread)])
                     .for_each(|(sum, value)| *sum += value);
             }
             state.add(TimeSeriesScope::Group(id.0.clone()), step, &sums);

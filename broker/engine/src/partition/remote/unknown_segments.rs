@@ -1,6 +1,8 @@
 //! Classifies an unlisted segment that a leader knows only from a listing. An earlier leader may have abandoned it,
 //! but it may also belong to a copy of the cluster, or hold records that a restore or an unclean recovery lost (I17).
 
+use std::ops::Range;
+
 use bytes::Bytes;
 use mutant::Mutant;
 use remote_log::{SegmentName, decrypt_object};
@@ -41,7 +43,7 @@ pub(super) async fn classify(
     let is_foreign = name.next > if leader.began_in_this_term(name) { log_end } else { inherited_end };
     let is_obsolete = match is_foreign {
         true => mutant::is_active(Mutant::LostSegmentDeleted),
-        false => name.next <= leader.replica.log_start(),
+        false => name.next <= leader.replica.log_start() && !overlaps_gap(leader, name.base..name.next),
     };
     if is_obsolete {
         return Ok(Some(UnlistedSegment::Obsolete));
@@ -64,6 +66,13 @@ pub(super) async fn classify(
         _ => return Ok(Some(UnlistedSegment::Incomplete { objects, since: Instant::now() })),
     };
     remote.quarantine(access, id, reason).await.map(|()| None)
+}
+
+/// The log never had records in a gap, so those of a segment were lost, even if the log start has passed them.
+fn overlaps_gap(leader: &TieredLeaderContext, offsets: Range<Offset>) -> bool {
+    let image = leader.replica.core().metadata.image();
+    let gaps = image.offset_gaps(leader.replica.topic_partition()).ranges();
+    gaps.iter().any(|gap| gap.start < offsets.end && offsets.start < gap.end)
 }
 
 async fn differs_from_log(
@@ -96,7 +105,7 @@ async fn log_has_last_batch(
 ) -> Result<bool, ApiError> {
     let Some(Ok((header, batch))) = split_batches(batches).last() else { return Ok(false) };
     let (replica, offset) = (&leader.replica, header.last_offset());
-    if !(name.base..name.next).contains(&offset) {
+    if !(name.base..name.next).contains(&offset) || overlaps_gap(leader, offset..header.next_offset()) {
         return Ok(false);
     }
     if offset < replica.log_start() {

@@ -28,7 +28,7 @@ impl QueueDispatcher {
         let is_inherited = sequence <= self.inherited_lease;
         let survives_failover = is_inherited && !self.had_seek && (is_one_per_key || !self.policy.keyed);
         if offset >= self.next_offset {
-            return match self.done.contains(offset) || self.acked_unread.contains(&offset) {
+            return match self.done.contains(offset) || self.acked_unread.contains(offset) {
                 true => Err(LeaseError::AlreadyAcked),
                 false if survives_failover => Ok(()),
                 false if is_inherited => Err(LeaseError::Expired),
@@ -85,7 +85,7 @@ impl QueueDispatcher {
 
     fn mark_acked(&mut self, offset: u64) {
         if offset >= self.next_offset {
-            self.acked_unread.insert(offset);
+            self.acked_unread.add(offset, offset + 1);
             return;
         }
         self.remove_from_index(offset);
@@ -128,10 +128,25 @@ impl QueueDispatcher {
         }
     }
 
+    /// Like [`QueueDispatcher::cancel`], for the offsets in `first..end` that have not been read yet.
+    pub fn cancel_unread(&mut self, (first, end): (u64, u64)) {
+        self.acked_unread.add(first.max(self.next_offset), end);
+    }
+
+    /// Like [`QueueDispatcher::on_ack_committed`], for `first..end`. Offsets without a pending record cost nothing.
+    pub fn on_range_committed(&mut self, (mut first, end): (u64, u64), now_ms: i64) {
+        self.done.add(first.max(self.next_offset), end);
+        while first < end
+            && let Some((&offset, _)) = self.pending.range(first..end).next()
+        {
+            self.on_ack_committed(offset, now_ms);
+            first = offset + 1;
+        }
+    }
+
     /// Removes a record whose acknowledgement is committed, and unblocks the next record with the same key.
     pub fn on_ack_committed(&mut self, offset: u64, now_ms: i64) {
         if offset >= self.next_offset {
-            self.acked_unread.remove(&offset);
             self.done.add(offset, offset + 1);
             return;
         }

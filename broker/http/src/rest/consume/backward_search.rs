@@ -6,13 +6,13 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::time::Duration;
 
-use api::{BrokerState, DescribePartitionsRequest, PartitionDescription, RequestContext};
+use api::{BrokerState, DescribePartitionsRequest, OffsetGaps, PartitionDescription, RequestContext};
 use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
-use wire::ids::{BrokerId, TopicPartition};
+use wire::ids::{BrokerId, Offset, TopicPartition};
 use wire::place::LogPosition;
 
 use super::cursor::ResumeCursor;
@@ -26,6 +26,7 @@ use crate::problem_json::HttpProblem;
 use crate::rest::framework::argument_lookup;
 use crate::rest::framework::operation_definition::{JsonResponse, RestRequest, operations};
 use crate::rest::framework::query_params::ParameterSpec;
+use crate::rest::last_n_records::window_start;
 use crate::rest::record_json::{RecordDocument, RecordWithTopicPartition, TopicIdPrefix};
 use crate::rest::schema_conversion::{DECODE, DECODE_CHUNK_RECORDS, RecordDecoder};
 
@@ -105,6 +106,8 @@ struct UnavailablePartition {
 /// The offset ranges that remain to be searched.
 struct UnsearchedOffsetRanges {
     ranges: BTreeMap<TopicPartition, Range<u64>>,
+    /// Has the same keys as `ranges`.
+    gaps: BTreeMap<TopicPartition, OffsetGaps>,
     /// The timestamp of the oldest record scanned in each partition.
     oldest_timestamps: BTreeMap<TopicPartition, i64>,
     /// The offsets below which this page does not scan, because remote storage has failed.
@@ -236,8 +239,14 @@ async fn plan_search(
         range.end =
             cursor.next_offset(tp, id_prefix).map_or(range.end, |end| end.min(range.end)).max(range.start);
     }
+    let gaps = ranges.keys().map(|tp| (tp.clone(), api.records.offset_gaps(tp))).collect();
     Ok((
-        UnsearchedOffsetRanges { ranges, oldest_timestamps: BTreeMap::new(), local_starts: BTreeMap::new() },
+        UnsearchedOffsetRanges {
+            ranges,
+            gaps,
+            oldest_timestamps: BTreeMap::new(),
+            local_starts: BTreeMap::new(),
+        },
         cursor,
         id_prefix,
         unavailable,
@@ -246,7 +255,11 @@ async fn plan_search(
 
 impl UnsearchedOffsetRanges {
     fn size(&self) -> u64 {
-        self.ranges.values().map(|range| range.end - range.start).sum()
+        self.ranges.iter().map(|(tp, range)| self.count(tp, range)).sum()
+    }
+
+    fn count(&self, tp: &TopicPartition, range: &Range<u64>) -> u64 {
+        self.gaps[tp].count_records(Offset(range.start)..Offset(range.end))
     }
 
     /// Returns the non-empty ranges that this page can still scan.
@@ -290,16 +303,17 @@ impl UnsearchedOffsetRanges {
         window: u64,
         newest: &mut NewestMatchCollector<'_>,
     ) -> Result<(), ApiError> {
-        let total: u64 = self.scannable().map(|(_, range)| range.end - range.start).sum();
+        let total: u64 = self.scannable().map(|(tp, range)| self.count(tp, &range)).sum();
         let capacity = newest.capacity as u64;
         let mut reader = MultiPartitionReader::new(req.api.clone(), context.clone());
         let mut starts = BTreeMap::new();
         for (tp, range) in self.scannable() {
-            let size = range.end - range.start;
+            let size = self.count(tp, &range);
             // Split the window in proportion to the range sizes, so that all partitions are exhausted at the
             // same time.
-            let share = u128::from(window) * u128::from(size) / u128::from(total);
-            let start = range.end - u64::try_from(share).unwrap_or(size).max(capacity).min(size);
+            let share = u128::from(window) * u128::from(size) / u128::from(total.max(1));
+            let start =
+                window_start(&range, u64::try_from(share).unwrap_or(size).max(capacity), &self.gaps[tp]);
             reader.add_range(tp.clone(), start..range.end);
             starts.insert(tp.clone(), start);
         }

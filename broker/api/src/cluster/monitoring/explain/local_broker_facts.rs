@@ -251,7 +251,9 @@ fn blocking_transaction(
         since_ms: open.opened_ms.saturating_sub(append_lead_ms),
         timeout_ms: entry.map(|(_, transaction)| transaction.timeout_ms.into()),
         first,
-        blocked: replica.readable_end(Isolation::Uncommitted).0.saturating_sub(first),
+        blocked: image
+            .offset_gaps(replica.topic_partition())
+            .count_records(Offset(first)..replica.readable_end(Isolation::Uncommitted)),
     })
 }
 

@@ -237,11 +237,13 @@ impl QueueTask {
 
     fn statuses(&self, with_acked: bool) -> QueueStatusByPartition {
         let has_waiting_workers = self.has_waiting_workers();
+        let image = self.api.access.deps().metadata.image();
         let status_of = |partition: &QueuePartitionLeaderState| {
             let last_stable_offset = partition.replica.last_stable_offset().0;
             let read = |state: &AckState| {
                 let acked = if with_acked { state.done.clone() } else { OffsetRanges::default() };
-                (state.floor, state.backlog_until(last_stable_offset), state.retries.len(), acked)
+                let backlog = state.backlog_until(last_stable_offset, image.offset_gaps(partition.id));
+                (state.floor, backlog, state.retries.len(), acked)
             };
             let state = partition.replica.with_ack_state(self.queue.id, read);
             let is_initialized = state.is_some();

@@ -40,8 +40,7 @@ impl QueueTask {
                         let mut dispatcher = QueueDispatcher::new(&state, policy, last_lease);
                         // Cancellations that are still in the outbox are not in the ack state yet, so apply
                         // them to the new dispatcher.
-                        let cancelled = partition.outbox.acked.iter().flat_map(|(first, end)| first..end);
-                        cancelled.for_each(|offset| dispatcher.cancel(offset));
+                        partition.outbox.acked.iter().for_each(|range| dispatcher.cancel_unread(range));
                         partition.dispatcher = Some(dispatcher);
                         (partition.has_ack_state, partition.init_failed) = (true, false);
                     }
@@ -183,11 +182,7 @@ impl QueueTask {
         match result {
             Ok(()) => {
                 let Some(dispatcher) = &mut partition.dispatcher else { return };
-                write
-                    .acked
-                    .into_iter()
-                    .flat_map(|(first, end)| first..end)
-                    .for_each(|offset| dispatcher.on_ack_committed(offset, now_ms));
+                write.acked.into_iter().for_each(|range| dispatcher.on_range_committed(range, now_ms));
             }
             Err(error) => {
                 partition.reset_dispatcher(error);

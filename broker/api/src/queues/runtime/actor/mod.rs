@@ -161,15 +161,26 @@ impl QueueTask {
         });
     }
 
-    /// Advances timers, serves waiting requests, and starts every operation that can run now.
-    fn advance(&mut self) {
-        let (now_ms, max_leased) = (self.update_time(), self.max_leased());
+    /// Gives each dispatcher the current lease limit and log start offset.
+    fn update_dispatcher_bounds(&mut self, now_ms: i64) {
+        let max_leased = self.max_leased();
+        let image = self.api.access.deps().metadata.image();
         for partition in self.partitions.values_mut() {
             if let Some(dispatcher) = &mut partition.dispatcher {
                 dispatcher.set_max_leased(max_leased);
-                dispatcher.truncate_before(partition.replica.log_start().0, now_ms);
+                dispatcher.truncate_before(
+                    partition.replica.log_start().0,
+                    image.offset_gaps(partition.id),
+                    now_ms,
+                );
             }
         }
+    }
+
+    /// Advances timers, serves waiting requests, and starts every operation that can run now.
+    fn advance(&mut self) {
+        let now_ms = self.update_time();
+        self.update_dispatcher_bounds(now_ms);
         self.settle_deferred(now_ms);
         for partition in self.partitions.values_mut().filter(|partition| partition.can_settle()) {
             if let Some(dispatcher) = &mut partition.dispatcher {

@@ -18,7 +18,7 @@ impl MetadataImage {
     pub fn losses(&self, group: &GroupId) -> RecordLossByPartition {
         let mut losses = self.stored_losses(group);
         for (partition, next, report) in self.offsets_below_log_start(group) {
-            add_loss(&mut losses, partition, next, report);
+            add_loss(self, &mut losses, partition, next, report);
         }
         losses
     }
@@ -49,13 +49,14 @@ impl MetadataImage {
 
 /// Adds the records between `next` and the log start offset to a partition's total. Returns true if the total grew.
 fn add_loss(
+    image: &MetadataImage,
     losses: &mut RecordLossByPartition,
     partition: TopicIdPartition,
     next: Offset,
     ReportedLogStart { log_start, time_ms }: ReportedLogStart,
 ) -> bool {
     let previous = losses.get(&partition).copied().unwrap_or_default();
-    let newly_lost = previous.uncounted(next, log_start);
+    let newly_lost = previous.uncounted(next, log_start, image.offset_gaps(partition));
     if newly_lost == 0 || losses.len() >= LOSSES_MAX && !losses.contains_key(&partition) {
         return false;
     }
@@ -77,7 +78,7 @@ impl MetadataState {
         let Some(next) = committed.map(|committed| committed.offset) else { return };
         let mut losses = self.current_losses(id);
         if self.image.feature_level >= feature_level::GROUP_LOSSES
-            && add_loss(&mut losses, partition, next, ReportedLogStart { log_start, time_ms })
+            && add_loss(&self.image, &mut losses, partition, next, ReportedLogStart { log_start, time_ms })
         {
             self.set_group_field(id, GROUP_LOSSES_TAG, &losses);
         }

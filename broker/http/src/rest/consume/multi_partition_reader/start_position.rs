@@ -165,7 +165,10 @@ impl MultiPartitionReader {
                 let logs: Vec<_> = bounds.iter().map(|bounds| bounds.first..bounds.end).collect();
                 let (api, context) = (&self.api, &self.context);
                 let read = |ranges| Self::new(api.clone(), context.clone()).into_stream(ranges);
-                newest.insert(*count, find_newest(read, tps, &logs, *count).await?);
+                newest.insert(
+                    *count,
+                    find_newest(read, |tp| api.records.offset_gaps(tp), tps, &logs, *count).await?,
+                );
             }
         }
         for (index, (tp, bounds)) in tps.iter().zip(bounds).enumerate() {
