@@ -144,6 +144,8 @@ const fn requires_history(mutant: Mutant) -> bool {
             | Mutant::PowerFailureAsRollback
             | Mutant::ReplacementUnchecked
             | Mutant::ReturningDiskWaits
+            | Mutant::RecoveryWithoutGap
+            | Mutant::UnknownReplicaDeleted
     )
 }
 

@@ -8,8 +8,9 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail, ensure};
 use engine::runtime::Random;
 
-use super::workload::RecordLedger;
-use crate::sim::broker_machine::{BrokerPhase, SimBrokerMachine};
+use super::ledger::{RecordLedger, Records};
+use super::{applications, workload};
+use crate::sim::broker_machine::{BrokerPhase, ExitReason, SimBrokerMachine};
 use crate::sim::client_machine_tasks::client_config;
 use crate::sim::optional_workloads::workload_client::WorkloadClient;
 use crate::sim::sim_cluster::SimCluster;
@@ -17,6 +18,8 @@ use crate::sim::world::{CrashKind, World};
 
 /// Every wait ends within this simulated time.
 const TIMEOUT: Duration = Duration::from_secs(120);
+/// Parts of the reasons for which brokers restart themselves after a recovery of the metadata.
+const RESTART_REASONS: [&str; 2] = ["was declared lost", "the cluster was recovered"];
 
 pub(in crate::sim) struct HistoryCluster {
     pub(in crate::sim) world: World,
@@ -46,17 +49,25 @@ impl HistoryCluster {
         machines
     }
 
-    /// Fails if a broker exits before the condition holds.
+    /// Fails if a client observes a violation, or if a broker exits for another reason than a recovery.
     pub(in crate::sim) fn run_until(&mut self, condition: impl Fn(&World) -> bool) -> Result<()> {
         let deadline = self.world.elapsed() + TIMEOUT;
         while !condition(&self.world) {
-            for machine in &self.world.machines {
-                if let BrokerPhase::Exited(reason) = machine.phase() {
-                    bail!("{} exited: {reason:?}", machine.name);
+            for machine in self.world.machines.clone() {
+                match machine.phase() {
+                    BrokerPhase::Exited(ExitReason::Fatal(reason))
+                        if self.ledger.is_in_disaster.get()
+                            && RESTART_REASONS.iter().any(|part| reason.contains(part)) =>
+                    {
+                        self.world.start(&machine);
+                    }
+                    BrokerPhase::Exited(reason) => bail!("{} exited: {reason:?}", machine.name),
+                    _ => {}
                 }
             }
             ensure!(self.world.elapsed() < deadline, "no progress within {TIMEOUT:?}");
             self.world.step()?;
+            self.ledger.check()?;
         }
         Ok(())
     }
@@ -90,6 +101,14 @@ impl HistoryCluster {
         let outcome = self.spawn_client(task);
         self.run_until(|_| outcome.borrow().is_some())?;
         outcome.take().context("the client has no result")?
+    }
+
+    /// Checks that every required record is stored and reaches every reader. Returns all readable records.
+    pub(super) fn check_records(&mut self) -> Result<Records> {
+        let required = self.ledger.required();
+        let readable = self.run_client(workload::read_all)?;
+        self.run_client(async move |_, ledger| applications::check_deliveries(ledger, &required).await)?;
+        Ok(readable)
     }
 
     /// Waits until every broker reports a healthy cluster, and a scrub finds the replicas equal.

@@ -5,7 +5,8 @@ use wire::pb;
 use wire::pb::start_job_request::Order;
 
 use super::cluster::HistoryCluster;
-use super::workload::{self, TOPIC};
+use super::ledger::TOPIC;
+use super::{applications, disaster, workload};
 use crate::sim::broker_machine::{BrokerPhase, SimBrokerMachine};
 use crate::sim::nemesis::{DiskImage, wipe_disk};
 use crate::sim::optional_workloads::workload_client::retry;
@@ -16,6 +17,7 @@ type Episode = (&'static str, fn(&mut HistoryCluster) -> Result<()>);
 
 const POWER_FAILURE: Episode = ("power failure", HistoryCluster::cut_power);
 const MISSING_VOLUMES: Episode = ("missing volumes", HistoryCluster::start_without_volumes);
+const DISASTER: Episode = ("disaster", disaster::run);
 const EPISODES: [Episode; 6] = [
     POWER_FAILURE,
     POWER_FAILURE,
@@ -29,22 +31,31 @@ impl HistoryCluster {
     pub(super) fn run_history(&mut self, episodes: u64) -> Result<()> {
         self.wait_until_healthy()?;
         let replicas = self.size.min(3);
-        self.run_client(async move |client, _| {
-            workload::create_topic_with_delayed_records(client, replicas).await
-        })?;
+        self.run_client(async move |client, _| workload::create_resources(client, replicas).await)?;
         self.spawn_client(workload::write_forever);
+        self.spawn_client(applications::run_forever);
         if self.size == 1 {
             self.run_episode(POWER_FAILURE)?;
             self.run_episode(("growth", Self::grow))?;
         }
         (0..episodes).try_for_each(|_| self.run_episode(pick(&self.random, &EPISODES)))?;
-        self.run_client(workload::check_records)
+        // A recovery would excuse the records that earlier episodes have lost.
+        self.check_records()?;
+        self.run_client(workload::check_delayed_records)?;
+        // Disasters come last, because their topics with two replicas do not allow erasing a disk.
+        self.run_episode(DISASTER)?;
+        match self.random.range(0..4) {
+            0 => self.run_episode(DISASTER),
+            1 => self.run_episode(POWER_FAILURE).and_then(|()| self.check_records().map(drop)),
+            _ => Ok(()),
+        }
     }
 
     fn run_episode(&mut self, (name, episode): Episode) -> Result<()> {
         self.world.trace.record(format_args!("episode: {name}"));
         episode(self).and_then(|()| self.wait_until_healthy()).context(name)?;
-        self.ledger.allow_loss(false);
+        self.ledger.allows_loss.set(false);
+        self.ledger.allows_reuse.set(false);
         let (ledger, count) = (self.ledger.clone(), self.ledger.required_count());
         self.run_until(|_| ledger.required_count() > count + 10)
             .with_context(|| format!("writes after the {name}"))
@@ -63,15 +74,17 @@ impl HistoryCluster {
     }
 
     fn cut_power(&mut self) -> Result<()> {
-        self.ledger.allow_loss(!self.has_fsync);
+        let mut machines = self.shuffled_brokers();
+        machines.truncate(pick(&self.random, &[1, 2, 5, 5]));
+        self.ledger.allows_loss.set(!self.has_fsync);
+        // A broker that kept running can be elected without the newest records, and knows of no reason for a gap.
+        self.ledger.allows_reuse.set(!self.has_fsync && machines.len() < self.size as usize);
         // Every broker syncs its WAL for a change of the metadata, so all records up to here must survive.
         self.run_for_ms(1_000..1_001)?;
-        self.run_client(workload::change_metadata)?;
+        self.run_client(async |client, _| retry(async || workload::try_change_metadata(client).await).await)?;
         self.run_for_ms(1_000..1_001)?;
         self.ledger.writes_large_records.set(true);
         self.run_for_ms(0..3_000)?;
-        let mut machines = self.shuffled_brokers();
-        machines.truncate(pick(&self.random, &[1, 2, 5, 5]));
         // The unsynced writes of a killed process are still at risk after the next start.
         let kinds = [CrashKind::Kill, CrashKind::PowerLoss];
         for kind in &kinds[pick(&self.random, &[0, 1, 1])..] {

@@ -1,11 +1,15 @@
-//! Runs a cluster through a history of operator actions, mistakes and power failures.
+//! Runs a cluster through a history of operator actions, mistakes, power failures and disasters.
 //!
 //! The cluster may start with one broker and grow, and may run without fsync. Such histories break the invariants of
-//! ordinary runs on purpose, so only their outcome is checked: every broker starts, the cluster becomes healthy
-//! without an unclean recovery, and no record is lost except the newest ones in a power failure without fsync.
+//! ordinary runs on purpose, so only their outcome is checked. `docs/simulator.md` lists the requirements.
 
+mod applications;
 pub(super) mod cluster;
+mod disaster;
 mod episodes;
+mod ledger;
+mod recovery_operator;
+mod returned_disks;
 mod workload;
 
 use anyhow::Result;

@@ -2,7 +2,7 @@
 //!
 //! A broker misses some records of a tiered topic, which reach the bucket. All other brokers are then lost. The
 //! segments with those records must be quarantined, and no segment of the topic may be removed, although the
-//! survivor writes other records at the same offsets, restarts, and deletes its records.
+//! survivor covers their offsets with a gap or with other records, restarts, and deletes its records.
 
 use std::cell::RefCell;
 use std::path::Path;
@@ -58,7 +58,8 @@ pub(in crate::sim) fn run_if_planned(world: &mut World) -> Result<()> {
         bucket.state().faults.push(outage);
     }
     world.start(&machine);
-    run_step(world, "recover", async move |client, _| recover(client, lost_end).await)?;
+    let gap = (world.plan.seed % 4 < 2).then_some(0);
+    run_step(world, "recover", async move |client, _| recover(client, lost_end, gap).await)?;
     world.start(&machine);
     bucket.state().faults.clear();
 
@@ -91,7 +92,7 @@ async fn create_lost_topic(client: &WorkloadClient, _: &SimBucket) -> Result<()>
     retry(async || Ok(client.write(ProducerRecord::new(LOST_TOPIC, "last copy")).await.map(drop)?)).await
 }
 
-/// Starts the broker that has the lost topic, whose replica is the newest. The broker must keep its files.
+/// Starts the broker that has the lost topic, whose replica is the newest. The broker must quarantine it.
 fn check_lost_topic_is_kept(world: &mut World) -> Result<()> {
     let (root, mut replicas) = (Path::new(DATA_DIR), Vec::new());
     for machine in &world.machines {
@@ -109,8 +110,13 @@ fn check_lost_topic_is_kept(world: &mut World) -> Result<()> {
         sleep(2 * CLEANUP_PERIOD).await;
         Ok(())
     })?;
-    let is_kept = machine.disk.exists(&data_dir_layout::group_dir(root, group, replica));
-    ensure!(is_kept, "lost-topic-kept: {} deleted the only replica of {LOST_TOPIC}", machine.name);
+    let quarantine = data_dir_layout::quarantine_dir(root).join("fenced-replicas");
+    let is_kept = machine.disk.exists(&data_dir_layout::group_dir(&quarantine, group, replica));
+    ensure!(
+        is_kept,
+        "lost-topic-kept: {} has not quarantined the only replica of {LOST_TOPIC}",
+        machine.name
+    );
     Ok(())
 }
 
@@ -185,8 +191,8 @@ async fn write_remote_records(client: &WorkloadClient, bucket: &SimBucket) -> Re
     .await
 }
 
-/// Recovers the metadata and the partition, and then writes up to `lost_end`.
-async fn recover(client: &WorkloadClient, lost_end: u64) -> Result<()> {
+/// Recovers the metadata and the partition, and then writes beyond `lost_end`.
+async fn recover(client: &WorkloadClient, lost_end: u64, gap: Option<u64>) -> Result<()> {
     let admin = client.sdk.admin();
     retry(async || {
         // The metadata needs no recovery after an earlier attempt, or if the survivor was its only voter.
@@ -204,10 +210,14 @@ async fn recover(client: &WorkloadClient, lost_end: u64) -> Result<()> {
         let topic = TOPIC.to_owned();
         let request =
             pb::RecoverPartitionRequest { topic, accepts_loss: true, if_needed: true, ..Default::default() };
-        Ok(admin.recover_partition(request).await?)
+        Ok(admin
+            .recover_partition_with_gap(pb::RecoverPartitionWithGapRequest { request: Some(request), gap })
+            .await?)
     })
     .await?;
     sleep(CLEANUP_PERIOD).await;
-    while write(client).await? < lost_end {}
+    while write(client).await? <= lost_end {
+        ensure!(gap == Some(0), "offsets-not-reused: a new record has an offset below {lost_end}");
+    }
     Ok(())
 }

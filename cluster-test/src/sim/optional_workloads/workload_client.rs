@@ -54,6 +54,11 @@ impl WorkloadClient {
         self.producer.send(record).await.map_err(|error| DeliveryError::Failed(error.into_api()))?.await
     }
 
+    /// Sleeps for a random number of milliseconds.
+    pub(in crate::sim) async fn sleep_ms(&self, range: std::ops::Range<u64>) {
+        sleep(Duration::from_millis(self.random.range(range))).await;
+    }
+
     /// Repeats an operation after random delays, until it returns a violation.
     pub(in crate::sim) async fn repeat(
         &self,
@@ -61,7 +66,7 @@ impl WorkloadClient {
         operation: impl AsyncFn() -> Result<()>,
     ) -> Result<()> {
         loop {
-            sleep(Duration::from_millis(self.random.range(1..max_delay_ms))).await;
+            self.sleep_ms(1..max_delay_ms).await;
             Box::pin(operation()).await?;
         }
     }
