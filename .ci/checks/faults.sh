@@ -42,7 +42,7 @@ check_simulator_mirror() {
   simulate --mirror "$@"
 }
 
-define simulator-history quick,full 'Joining a cluster, replaced disks, missing volumes and writes without fsync'
+define simulator-history quick,full 'Joining a cluster, replaced disks, missing volumes, unclean recoveries and writes without fsync'
 check_simulator_history() {
   if is_full; then set -- --seeds 0..100; else set -- --seeds 1..3 --secs 12 --nodes 3; fi
   simulate --history "$@"

@@ -14,6 +14,7 @@
 //!   wal/recycle-<number, 6 digits>.wal     spare WAL files, either zeroed or recycled
 //!   wal-end                                how far the WAL is known to be durable
 //!   conflict                               the broker has committed entries that its cluster lost, and must not start
+//!   skip-offsets                           empty marker: partitions may have lost acknowledged records
 //!   checkpoint/<id, 16 digits>.ckpt        WAL checkpoints; the newest two are kept
 //!   groups/<shard>/<group>-<replica>/      one directory per replica; shard = low byte of the group ID, all in hex
 //!   groups/<shard>/<group>-<replica>.<topic>.retired   empty marker: the replica is retired and its files must be removed
@@ -216,6 +217,12 @@ pub fn scrub_progress_file(root: &Path) -> PathBuf {
 #[must_use]
 pub fn lock_file(root: &Path) -> PathBuf {
     root.join("LOCK")
+}
+
+/// Returns the marker that makes the next start leave a gap in the offsets of the partitions.
+#[must_use]
+pub fn skip_offsets_marker(root: &Path) -> PathBuf {
+    root.join("skip-offsets")
 }
 
 #[cfg(test)]

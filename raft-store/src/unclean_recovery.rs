@@ -23,9 +23,8 @@ impl Wal {
     /// entry. The group must not be running. When it is reopened, the replica elects itself.
     ///
     /// `known` holds the highest term that any replica reported and the index of the last entry in this
-    /// replica's state machine. `next_entry` is appended directly after the membership entry, before any
-    /// entry that a leader may propose. A crash during this call leaves the group unchanged except for its
-    /// term, and the call is always safe to retry.
+    /// replica's state machine. `commands` are appended before the membership entry, so the replica never leads
+    /// without them. The call is safe to retry after a crash, but the commands may then be applied twice.
     ///
     /// # Errors
     /// [`WalError::UnknownGroup`], [`WalError::ReplicaMismatch`], [`WalError::Corrupt`], or
@@ -35,7 +34,7 @@ impl Wal {
         target: GroupReplicaId,
         broker: ReplicaHostBroker,
         known: LogPosition,
-        next_entry: Option<EntryData>,
+        commands: Vec<EntryData>,
     ) -> Result<LogPosition, WalError> {
         let log: RaftGroupLogStore<()> = self.untyped_log(target.group, target.replica)?;
         let RaftLogSummary { vote, mut last, .. } = log.summary();
@@ -47,17 +46,16 @@ impl Wal {
         let terms =
             [vote.map_or(0, |vote| vote.leader_id.term), last.map_or(0, |last| last.term), known.term];
         let term = terms.into_iter().max().unwrap_or(0) + TERM_INCREMENT;
-        let position = LogPosition { term, index: last.map_or(0, |last| last.index + 1) };
+        let first_index = last.map_or(0, |last| last.index + 1);
+        let position = LogPosition { term, index: first_index + commands.len() as u64 };
         let nodes = BTreeMap::from([(target.replica, broker)]);
         let membership = Membership::new(vec![BTreeSet::from([target.replica])], nodes);
         let membership = membership.map_err(|error| WalError::Failed { reason: error.to_string() })?;
         // Persist the vote first, as in any election (I2).
         log.set_vote(Vote::new(term, target.replica)).await?;
-        let next_position = LogPosition { index: position.index + 1, ..position };
-        let entry = Entry { log_id: position.log_id(), payload: Payload::Membership(membership) };
-        let next_entry =
-            next_entry.map(|data| Entry { log_id: next_position.log_id(), payload: Payload::Normal(data) });
-        append_and_wait(&log, [entry].into_iter().chain(next_entry)).await?;
+        let payloads = commands.into_iter().map(Payload::Normal).chain([Payload::Membership(membership)]);
+        let entry = |(index, payload)| Entry { log_id: LogPosition { term, index }.log_id(), payload };
+        append_and_wait(&log, (first_index..).zip(payloads).map(entry).collect::<Vec<_>>()).await?;
         Ok(position)
     }
 

@@ -426,9 +426,9 @@ async fn force_single_voter_keeps_entries_and_survives_crash() {
     append(&mut log, vec![entry(4, 0, b"old"), entry(5, 1, b"perhaps committed")]).await.unwrap();
     let (target, broker) = (GroupReplicaId { group: 1, replica: 101 }, ReplicaHostBroker { broker: 2 });
     let known = LogPosition { term: 9, index: 0 };
-    let next_entry = Some(EntryData::new("first".into()));
-    let position = wal.force_single_voter(target, broker, known, next_entry).await.unwrap();
-    assert!(position.term > 9 && position.index == 2, "{position}");
+    let commands = vec![EntryData::new("first".into())];
+    let position = wal.force_single_voter(target, broker, known, commands).await.unwrap();
+    assert!(position.term > 9 && position.index == 3, "{position}");
     thread.close();
     disk.crash();
 
@@ -437,16 +437,16 @@ async fn force_single_voter_keeps_entries_and_survives_crash() {
     assert_eq!(log.read_vote().await.unwrap(), Some(Vote::new(position.term, 101)));
     let entries = log.try_get_log_entries(0..9).await.unwrap();
     assert_eq!(entries.iter().map(|entry| entry.log_id.index).collect::<Vec<_>>(), [0, 1, 2, 3]);
-    let Payload::Membership(membership) = &entries[2].payload else { panic!("{:?}", entries[2]) };
+    let Payload::Membership(membership) = &entries[3].payload else { panic!("{:?}", entries[3]) };
     assert_eq!(membership.voter_ids().collect::<Vec<_>>(), [101]);
     assert_eq!(membership.get_node(&101), Some(&broker));
 
     // The state machine may be ahead of the log if a snapshot was installed and the log has not been purged
     // yet.
     let ahead = LogPosition { term: 9, index: 50 };
-    assert_eq!(wal.force_single_voter(target, broker, ahead, None).await.unwrap().index, 51);
+    assert_eq!(wal.force_single_voter(target, broker, ahead, Vec::new()).await.unwrap().index, 51);
     let other = GroupReplicaId { replica: 102, ..target };
-    assert!(wal.force_single_voter(other, broker, ahead, None).await.is_err());
+    assert!(wal.force_single_voter(other, broker, ahead, Vec::new()).await.is_err());
 }
 
 #[tokio::test]

@@ -63,8 +63,17 @@ calls! {
     recover_partition(pb::RecoverPartitionRequest { topic, partition, accepts_loss, dry_run, if_needed })
         -> pb::RecoverPartitionResponse within QUERY_TIMEOUT {
         let of = topic_partition(topic, partition);
-        let request = RecoverPartitionRequest { topic_partition: of, accepts_loss, dry_run, if_needed };
+        let request = RecoverPartitionRequest { topic_partition: of, accepts_loss, dry_run, if_needed, gap: None };
         partition_recovery::recovery_response(api.recover_partition(&context, request).await?)
+    }
+    recover_partition_with_gap(pb::RecoverPartitionWithGapRequest { request, gap })
+        -> pb::RecoverPartitionWithGapResponse within QUERY_TIMEOUT {
+        let pb::RecoverPartitionRequest { topic, partition, accepts_loss, dry_run, if_needed } = request.unwrap_or_default();
+        let of = topic_partition(topic, partition);
+        let request = RecoverPartitionRequest { topic_partition: of, accepts_loss, dry_run, if_needed, gap };
+        let outcome = api.recover_partition(&context, request).await?;
+        let gap = outcome.as_ref().map_or(0, |outcome| outcome.gap);
+        pb::RecoverPartitionWithGapResponse { response: Some(partition_recovery::recovery_response(outcome)), gap }
     }
     recover_cluster(pb::RecoverClusterRequest { gone, accepts_loss, dry_run })
         -> pb::RecoverClusterResponse within QUERY_TIMEOUT {

@@ -54,11 +54,16 @@ pub(crate) async fn serve(api: Api, settings: Arc<KafkaListenerState>, client: A
     let connection = KafkaConnection { api, settings, session };
     let (reader, writer) = tokio::io::split(stream);
     let frames = FrameReader::new(reader, admission.in_flight());
+    let serve = async {
+        // Outdated metadata names dead leaders. librdkafka can deadlock if it loses this connection while it queries them.
+        shutdown.run_until_cancelled(connection.api.access.wait_until_rejoined()).await?;
+        Some(connection.run(frames, writer, shutdown).await)
+    };
     let result = tokio::select! {
         biased;
         // Only a closed connection makes every Kafka client ask another broker.
         () = connection.api.access.wait_until_withdrawn() => Ok(()),
-        result = connection.run(frames, writer, shutdown) => result,
+        result = serve => result.unwrap_or(Ok(())),
     };
     if let Err(error) = result {
         admission.record_error();

@@ -155,7 +155,7 @@ fn lock_data_dir(
         Some(stored) if stored.cluster_id.is_some() && !stored.outdated && !has_wal(disk.as_ref(), root)? => {
             let message = format!(
                 "the write-ahead log in {} is missing, so this broker may have lost writes that it acknowledged. \
-                 Restore it, or see \"Recover a damaged broker\" in docs/recovery.md",
+                 Restore it, or see \"Replace a disk or a machine\" in docs/recovery.md",
                 root.display()
             );
             return Err(BrokerStartError::new(Some(ErrorCode::StorageFault), message));

@@ -253,6 +253,7 @@ pub async fn call_operation(
                 accepts_loss: true,
                 dry_run: true,
                 if_needed: true,
+                gap: None,
             };
             api.recover_partition(context, request).await.map(drop)
         }

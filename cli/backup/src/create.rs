@@ -7,6 +7,7 @@ use client::{Client, ClientError};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
+use wire::limits::OFFSET_GAP_MIN;
 use wire::pb;
 use wire::place::time_text;
 use wire::topic_name;
@@ -245,9 +246,17 @@ impl TopicCopier<'_> {
             stable,
         )
         .await?;
-        progress.add_to_total(end.saturating_sub(chain.last().map_or(start, |file| file.end)));
+        let reused_end = chain.last().map_or(start, |file| file.end);
+        let previous = self.previous.and_then(|previous| previous.partitions.get(index as usize));
+        let gaps = previous.into_iter().flat_map(|previous| &previous.gaps);
+        let gaps: Vec<_> =
+            gaps.map(|gap| (gap.0.max(start), gap.1.min(reused_end))).filter(|gap| gap.0 < gap.1).collect();
+        progress.add_to_total(end.saturating_sub(reused_end));
         if self.dry_run {
-            return Ok((PartitionBackup { start, end, files: chain, ..PartitionBackup::default() }, None));
+            return Ok((
+                PartitionBackup { start, end, files: chain, gaps, ..PartitionBackup::default() },
+                None,
+            ));
         }
         let exclusions = match &self.snapshot.transactions {
             Some(decided) => offset_snapshot::find_exclusions(&mut partition, decided, stable, end).await?,
@@ -263,7 +272,8 @@ impl TopicCopier<'_> {
             stable_offset: stable,
             exclusions: &exclusions,
         };
-        let copied = backup_partition(target, &mut partition, chain, start, end).await?;
+        let mut copied = backup_partition(target, &mut partition, chain, start, end).await?;
+        copied.gaps.splice(..0, gaps);
         let Some(before) = before else { return Ok((copied, None)) };
         let state = partition.state().await?;
         let after = state.compaction;
@@ -287,10 +297,15 @@ impl TopicCopier<'_> {
             .previous
             .and_then(|previous| previous.partitions.get(usize::try_from(index).ok()?))
             .unwrap_or(&empty);
-        let chain = reusable_record_files::build_chain(
+        let mut chain = reusable_record_files::build_chain(
             &previous.files,
             self.files.get(&index).map(Vec::as_slice).unwrap_or_default(),
         );
+        // No manifest lists the gaps in the files of an interrupted run.
+        let has_known_gaps = |file: &&RecordFileMetadata| {
+            file.end - file.first < OFFSET_GAP_MIN || previous.files.contains(file)
+        };
+        chain.truncate(chain.iter().take_while(has_known_gaps).count());
         let was_compacted = self.previous.is_some_and(|previous| is_compacted(&previous.config));
         match compaction {
             Some(compaction) => {

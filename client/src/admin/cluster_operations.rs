@@ -71,6 +71,9 @@ calls! {
     /// Performs unclean recovery of a partition that has permanently lost its quorum, using the most
     /// up-to-date surviving replica.
     recover_partition(RecoverPartitionRequest) -> RecoverPartitionResponse, IfDefinite, |_| RECOVERY_TIMEOUT;
+    /// Like [`Admin::recover_partition`], but also chooses and reports the number of skipped offsets.
+    recover_partition_with_gap(RecoverPartitionWithGapRequest) -> RecoverPartitionWithGapResponse, IfDefinite,
+        |_| RECOVERY_TIMEOUT;
     /// Recovers the cluster after a majority of the metadata voters has been permanently lost.
     recover_cluster(RecoverClusterRequest) -> RecoverClusterResponse, IfDefinite, |_| RECOVERY_TIMEOUT;
 }

@@ -6,7 +6,6 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use client::{Client, ProducerConfig, ProducerRecord};
 use cluster_test::harness::{TestCluster, altair_cli, eventually, run};
-use wire::pb;
 
 /// Generous, so that only a hang exceeds it.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -103,62 +102,6 @@ async fn consume_waits_for_a_leader_until_its_timeout() -> Result<()> {
     let records = String::from_utf8_lossy(&output.stdout).matches("value-").count();
     ensure!(output.status.success() && records == RECORDS_PER_WRITE, "{output:?}");
     Ok(())
-}
-
-/// Commits offsets in `orders/0`. The group `ahead` looks as if it had consumed records that the partition has lost.
-async fn commit_offsets_around_the_end(client: &Client) -> Result<()> {
-    for (group, offset) in [("behind", RECORDS_PER_WRITE - 50), ("ahead", RECORDS_PER_WRITE + 50)] {
-        let commit =
-            pb::PartitionCommit { topic: "orders".into(), offset: offset as u64, ..Default::default() };
-        let request = pb::CommitOffsetsRequest {
-            group_id: group.into(),
-            partitions: vec![commit],
-            ..Default::default()
-        };
-        client.groups().commit_offsets(request).await?;
-    }
-    Ok(())
-}
-
-/// Writes records that reuse the lost offsets, and requires that no group skips them.
-async fn require_reset_of_lost_offset(client: &Client) -> Result<()> {
-    produce_records(client, "orders").await?;
-    for (group, offset) in [("ahead", RECORDS_PER_WRITE), ("behind", RECORDS_PER_WRITE - 50)] {
-        eventually(&format!("the offset {offset} in the group {group}"), TIMEOUT, || async {
-            let request =
-                pb::FetchOffsetsRequest { group_id: group.into(), linearizable: true, ..Default::default() };
-            let response = client.groups().fetch_offsets(request).await.ok()?;
-            response.partitions.first()?.offset.filter(|committed| *committed == offset as u64)
-        })
-        .await?;
-    }
-    Ok(())
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn unclean_recovery_resets_committed_offsets_of_lost_records() -> Result<()> {
-    let mut cluster = TestCluster::start(3).await?;
-    let client = cluster.client().await?;
-    cluster.create_topic(&client, "orders", 1, 2).await?;
-    produce_records(&client, "orders").await?;
-    commit_offsets_around_the_end(&client).await?;
-    let lost = cluster.wait_for_leader(&client, "orders", 0, None).await?;
-    cluster.brokers.kill(lost).await?;
-    expect_cli(&cluster, "partition recover orders/0 --dry-run", 0, "orders/0").await?;
-    expect_cli(&cluster, "partition recover orders/0 --unsafe", 0, "was recovered").await?;
-    require_reset_of_lost_offset(&client).await
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn start_without_fsync_resets_committed_offsets_of_lost_records() -> Result<()> {
-    let mut cluster = TestCluster::start_with(3, &[("storage.fsync", "false")]).await?;
-    let client = cluster.client().await?;
-    cluster.create_topic(&client, "orders", 1, 3).await?;
-    produce_records(&client, "orders").await?;
-    commit_offsets_around_the_end(&client).await?;
-    kill_brokers(&mut cluster, &[1, 2, 3]).await?;
-    cluster.brokers.start_all(TIMEOUT).await?;
-    require_reset_of_lost_offset(&client).await
 }
 
 async fn kill_brokers(cluster: &mut TestCluster, brokers: &[u32]) -> Result<()> {

@@ -95,6 +95,8 @@ records() { while [ $# != 0 ]; do seq -f 'r%g' "$1" "$2" && shift 2; done; }
 produce() { records "$@" | cli produce "${topic:-orders}"; }
 consume() { cli consume "${topic:-orders}" --from earliest -o value; }
 expect_records() { consume | diff - <(records "$@"); }
+# Usage: expect_from OFFSET FIRST LAST, for a consumer that has stored that position
+expect_from() { cli consume "${topic:-orders}" --from "$1" --no-follow -o value | diff - <(records "${@:2}"); }
 expect_export() { jq -r 'if type == "array" then .[] else . end | .value' orders.json | diff - <(records "$@"); }
 
 # Checks that the cluster is healthy, has exactly these records in intact replicas, and accepts writes.

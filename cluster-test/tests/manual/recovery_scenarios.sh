@@ -42,7 +42,9 @@ join_without_volume() {
 scenario_missing_volume() {
   new_cluster 3
   join_without_volume
-  follow a-volume-is-missing-or-wrong
+  follow a-volume-is-missing-or-wrong 1 2
+  await_join 3
+  follow a-volume-is-missing-or-wrong 3
   expect_recovered 0 1999
 }
 
@@ -55,10 +57,14 @@ scenario_missing_volume_with_only_replica() {
   follow a-volume-is-missing-or-wrong 2
   await_join 3
   eventually prints 'must be recovered' cli cluster health
-  cli partition recover --all --unsafe
   follow a-volume-is-missing-or-wrong 3
   expect_recovered 0 1999
-  eventually prints r99 cli log dump "$(data 3)/lost+quarantine/fenced-replicas" --records --topic logs
+  topic=logs produce 100 199
+  topic=logs expect_from 50 50 199
+  crash 3
+  start 3
+  await_health
+  topic=logs expect_from 150 100 199
 }
 
 # Broker 3 gets the volume of broker 2, which starts without one.
@@ -74,6 +80,7 @@ scenario_wrong_volume() {
   follow a-volume-is-missing-or-wrong 2
   mount --bind altair-2/volume "$(data 2)"
   start 2
+  await_join 2 && await_join 3
   follow a-volume-is-missing-or-wrong 3
   expect_recovered 0 999
 }
@@ -82,9 +89,22 @@ scenario_wrong_volume() {
 scenario_power_failure() {
   export ALTAIR_STORAGE__FSYNC=false
   new_cluster 3
+  stop 1 2 3
+  start 1 2 3
+  await_health
+  # A broker that crashes alone follows another leader, so it needs no gap either.
+  for broker in 1 2 3; do
+    cli partition transfer-leader orders/0 --to $((broker % 3 + 1))
+    crash "$broker"
+    start "$broker"
+    await_health
+  done
+  produce 1000 1099
+  expect_from 1050 1050 1099
   crash 1 2 3
   follow power-failure-without-fsync
-  expect_recovered 0 999
+  expect_recovered 0 1099
+  expect_from 1200 9000 9000
 }
 
 scenario_damaged_broker() {
@@ -92,8 +112,8 @@ scenario_damaged_broker() {
   crash 3
   lose_newest_wal_file 3
   start 3
-  await_log 3 'Recover a damaged broker'
-  follow recover-a-damaged-broker
+  await_log 3 'Replace a disk or a machine'
+  follow replace-a-disk-or-a-machine
   expect_recovered 0 999
 }
 
@@ -104,11 +124,11 @@ recover_broker_with_only_replica() {
   create_unreplicated_topic
   stop 3
   "$1" 3
-  prints 'fewer than three replicas' eval '(follow recover-a-damaged-broker 1)'
-  follow recover-a-damaged-broker 2
+  prints 'fewer than three replicas' eval '(follow replace-a-disk-or-a-machine 1)'
+  follow replace-a-disk-or-a-machine 2
   eventually prints 'must be recovered' cli cluster health
   follow partitions-with-fewer-than-three-replicas
-  follow recover-a-damaged-broker 3
+  follow replace-a-disk-or-a-machine 3
   expect_recovered 0 999
   topic=logs expect_records 0 99
 }
@@ -126,17 +146,18 @@ scenario_damaged_only_broker() {
   crash 1
   lose_newest_wal_file 1
   start 1
-  await_log 1 'Recover a damaged broker'
+  await_log 1 'Replace a disk or a machine'
   follow the-only-broker-is-damaged
   expect_export 0 1099
   expect_recovered 0 999
+  expect_from 1100 9000 9000
 }
 
 scenario_lost_broker() {
   new_cluster 3
   crash 3
-  rm -r "$(data 3)"
-  follow a-broker-is-permanently-lost
+  find "$(data 3)" -mindepth 1 -delete
+  follow replace-a-disk-or-a-machine
   expect_recovered 0 999
 }
 
@@ -146,6 +167,132 @@ scenario_lost_majority() {
   crash 2 3
   follow a-majority-is-permanently-lost
   expect_recovered 0 999
+}
+
+# Stops a broker that has the first records of `orders`, and all metadata so far.
+fall_behind() {
+  eventually grep -rq r999 "$(data "$1")/groups"
+  stop "$1"
+}
+
+recover_metadata() {
+  eventually cli cluster recover --dry-run
+  cli cluster recover --unsafe --yes
+}
+
+scenario_outdated_survivor() {
+  new_cluster 3
+  for name in chosen none; do cli topic create "$name" --partitions 1 && topic=$name produce 0 9; done
+  cli consume orders --group idle --from earliest -n 1000 >/dev/null
+  await_health
+  fall_behind 1
+  produce 1000 1099
+  crash 2 3
+  start 1
+  recover_metadata
+  prints 'the maximum is' cli partition recover chosen/0 --unsafe --gap $((1 << 41))
+  prints 'gap: 500 offsets' cli partition recover chosen/0 --unsafe --gap 500
+  prints 'gap: none' cli partition recover none/0 --unsafe --gap 0
+  prints "gap: $((1 << 31)) offsets" cli partition recover orders/0 --unsafe
+  for name in chosen none; do topic=$name produce 10 19; done
+  topic=chosen expect_from 515 15 19
+  topic=none expect_from 15 15 19
+  produce 2000 2299
+  expect_from 1100 2000 2299
+  eventually prints '"lag": 300\b' cli group describe idle -o json
+  cli consume orders --group idle -n 300 -o value | diff - <(records 2000 2299)
+}
+
+# The second replacement is empty too, so only the metadata knows which offsets the first one has used.
+scenario_only_replica_lost_twice() {
+  export ALTAIR_CLUSTER__REBALANCE=false
+  new_cluster 3
+  create_unreplicated_topic
+  for round in 1 2; do
+    position=$(cli partition list logs -o json | jq '.partitions[0].high_watermark')
+    crash 3
+    rm -r "$(data 3)"
+    start 3
+    await_join 3
+    eventually prints 'all records' cli partition recover logs/0 --unsafe
+    topic=logs produce "${round}000" "${round}199"
+    topic=logs expect_from "$position" "${round}000" "${round}199"
+    await_health
+  done
+}
+
+# Broker 1 has missed a new topic, and a move of `orders` that took it from broker 2 to broker 4.
+scenario_unknown_replicas() {
+  export ALTAIR_CLUSTER__REBALANCE=false ALTAIR_CLUSTER__REPLACE_AFTER=10s
+  install_machines 4
+  machines=(1 2 3)
+  start_cluster
+  machines+=(4)
+  start 4
+  await_health
+  fall_behind 1
+  cli topic create later --partitions 1 --rf 1
+  cli partition move later/0 --to 4 --wait
+  eventually cli partition move orders/0 --to 3,4,2 --wait
+  eventually cli topic update orders --rf 2 --wait
+  cli partition move orders/0 --to 3,4 --wait
+  topic=later produce 0 99
+  produce 1000 1099
+  eventually eval '! grep -rq r999 "$(data 2)/groups"'
+  crash 2 3 4
+  start 1
+  recover_metadata | tee report
+  start 4 2
+  eventually prints r1099 cli log dump "$(data 4)/lost+quarantine/fenced-replicas" --records --topic orders >/dev/null
+  eventually prints r99 cli log dump "$(data 4)/lost+quarantine/fenced-replicas" --records --topic later
+  grep 'also unreachable: broker 4' report
+  # An empty replica on broker 2 would elect the outdated one, which would reuse offsets.
+  await_join 2
+  prints 'was recovered from broker 1' cli partition recover orders/0 --unsafe
+  start 3
+  expect_recovered 0 999
+  expect_from 1100 9000 9000
+}
+
+# Broker 1 has no seeds, as if the cluster had grown from it.
+grow_from_one_broker() {
+  install_machines 3
+  sed -i '/seeds:\|bootstrap_expect:/d' altair-1/etc/altair/altair.yaml
+  start 1
+  await_join 1
+  stop 1
+  start_cluster
+  cli broker can-stop 1 --erase --wait
+  stop 1
+  mv "$(data 1)" altair-1/volume
+}
+
+scenario_first_broker_without_volume() {
+  grow_from_one_broker
+  start 1
+  expect_recovered 0 999
+  cli broker can-stop 1 --erase --wait
+  stop 1
+  mount --bind altair-1/volume "$(data 1)"
+  start 1
+  await_join 1
+  expect_recovered 0 999 9000 9000
+}
+
+scenario_first_broker_starts_alone() {
+  grow_from_one_broker
+  stop 2 3
+  start 1
+  await_join 1
+  ALTAIR_ADDR=127.0.1.1:7400 cli topic create stray
+  start 2 3
+  eventually prints 'formed a cluster of its own' curl -sS 127.0.1.1:8080/api/v1/messages -H 'content-type: application/json' -d '{"topic":"stray","value":"x"}'
+  if altair-cli --addr 127.0.1.1:7400 cluster health; then exit 1; fi
+  ALTAIR_ADDR=127.0.1.2:7400 produce 1000 1099
+  stop 1
+  mount --bind altair-1/volume "$(data 1)"
+  start 1
+  expect_recovered 0 1099
 }
 
 # Only broker 1 has the records 1000 to 1099, and the others have 2000 to 2099 at the same offsets.
@@ -259,6 +406,7 @@ scenario_restored_directories() {
   produce 1000 1099
   follow restore-the-data-directories
   expect_recovered 0 999
+  expect_from 1100 9000 9000
 }
 
 scenario_restored_tiered_topics() {

@@ -30,6 +30,7 @@ const NON_REQUEST_METHODS: &[&str] = &[
     "withdrawal",
     "wait_until_withdrawn",
     "wait_until_serving",
+    "wait_until_rejoined",
     "revocation_warning",
     "is_impaired",
     "should_be_avoided",

@@ -131,7 +131,7 @@ mutants! {
     ProducerIdsReused = "producer-ids-reused", violates "C7 two producers with one id":
         "the producer id counter does not advance";
     OrphanDeleted = "orphan-deleted", violates "I11 deletion without a command":
-        "a replica is deleted because its topic is not in the metadata yet";
+        "a replica is deleted because its topic is not in the recovered metadata";
     LaggingOutOfRange = "lagging-out-of-range", violates "I5 high watermark appears to move backwards":
         "a replica that has not caught up reports an offset as out of range";
     GrantBeforeRelease = "grant-before-release", violates "I12 two owners":
@@ -228,6 +228,10 @@ mutants! {
         "an unlisted remote segment counts as a duplicate although the log has other records at its offsets";
     QuarantineIgnored = "quarantine-ignored", violates "I17 the last copy is deleted":
         "expired objects are deleted while remote storage has quarantined segments";
+    RecoveryWithoutGap = "recovery-without-gap", violates "I6 an offset is reused":
+        "an unclean recovery reports a gap, but leaves none";
+    UnknownReplicaDeleted = "unknown-replica-deleted", violates "I17 the last copy is deleted":
+        "a returning broker deletes the replicas that the recovered metadata does not know";
     CronTickRepeated = "cron-tick-repeated", violates "cron: one record per tick":
         "every attempt to write a tick has a new idempotency key";
 }

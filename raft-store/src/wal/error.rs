@@ -84,7 +84,7 @@ pub enum WalError {
     /// The newest WAL file lacks data that was durable, so the broker may have lost votes and entries (I15).
     #[error(
         "{} {problem}, so this broker may have lost writes that it acknowledged. Restore the file, or see \
-         \"Recover a damaged broker\" in docs/recovery.md",
+         \"Replace a disk or a machine\" in docs/recovery.md",
         file.display()
     )]
     MissingEnd {

@@ -88,7 +88,7 @@ impl AccessLayer {
                 Operation::CommitOffsets | Operation::LeaveGroup => self.controller().is_some(),
                 _ => false,
             },
-            WithdrawalCause::NoQuorum => is_served_without_quorum(operation),
+            WithdrawalCause::NoQuorum | WithdrawalCause::SecondCluster => is_served_without_quorum(operation),
         };
         if is_served { Ok(()) } else { Err(self.withdrawal_error(cause)) }
     }
@@ -102,6 +102,11 @@ impl AccessLayer {
         };
         let state = match (cause, self.describe_peers(|state| state == ServiceState::Dead)) {
             (WithdrawalCause::HungDisk, _) => "serves no clients until its disk responds normally".to_owned(),
+            (WithdrawalCause::SecondCluster, _) => {
+                "has withdrawn, because it has formed a cluster of its own, while another cluster expects a member at its \
+                 peer address. To rejoin, set cluster.seeds, and start it with its old or an empty data directory. To \
+                 stay separate, change cluster.name".to_owned()
+            }
             (_, None) => "has withdrawn until its links have been stable for a few seconds".to_owned(),
             (WithdrawalCause::BrokenLink, Some(peers)) => {
                 format!("has withdrawn, because it has no link to {peers}")

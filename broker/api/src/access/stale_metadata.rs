@@ -74,6 +74,16 @@ impl AccessLayer {
             .retry_after_ms(RETRY_AFTER_MS))
     }
 
+    /// Waits until a restarted broker has current metadata, but only for twice the time in which it would withdraw.
+    pub fn wait_until_rejoined(&self) -> BoxFuture<'_, ()> {
+        const FAILURE_TIMEOUTS: u32 = 10;
+        let deadline =
+            self.started + Duration::from_millis(self.deps().config.peer.dead_ms) * FAILURE_TIMEOUTS;
+        Box::pin(async move {
+            drop(tokio::time::timeout_at(deadline, self.deps().metadata.wait_until_joined()).await)
+        })
+    }
+
     /// Describes why this broker has not joined its cluster yet.
     pub(crate) fn join_wait_reason(&self) -> String {
         match self.deps().metadata.wait_reason() {

@@ -245,10 +245,17 @@ impl Api {
                     _ => "the replica is not running on this broker".clone_into(&mut description.error),
                 }
                 description.broker_responded = true;
-                if let Some(log) = self.access.deps().wal.group_state(partition.group.0) {
-                    description.lost = log.replica == replica.id.0 && log.corrupt
-                        || self.access.deps().partitions.is_lost(partition.group, replica.id);
-                    description.raft.last_term = log.last.map_or(0, |last| last.term);
+                description.lost = self.access.deps().partitions.is_lost(partition.group, replica.id);
+                let log = self.access.deps().wal.group_state(partition.group.0);
+                if let Some(log) = log.filter(|log| log.replica == replica.id.0) {
+                    description.lost |= log.corrupt;
+                    let (last, flushed) = (log.last.unwrap_or_default(), log.flush_mark.unwrap_or_default());
+                    description.raft.last_term = last.term;
+                    if image.can_reinstate(partition, replica) {
+                        (description.raft.last_log_index, description.raft.applied) =
+                            (last.index, flushed.applied.index);
+                        description.last_stable_offset = Offset(flushed.next_offset);
+                    }
                 }
                 if let Some(replica) = self.access.deps().partitions.get(topic.id, partition.index) {
                     let log = replica.status();

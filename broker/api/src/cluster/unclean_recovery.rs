@@ -8,9 +8,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use engine::config::ReplicationConfig;
 use engine::metadata::command::Command;
-use engine::metadata::image::{LEVEL_TAG, MetadataImage, Partition};
+use engine::metadata::image::{LEVEL_TAG, MetadataImage, Partition, Topic};
+use engine::metadata::offset_gaps::{DEFAULT_GAP, MAX_GAP};
+use engine::metadata::recovery::RecoverPartition;
 use engine::metadata::{QuorumRecoveryReport, RecoveryLossEstimate, feature_level};
 use futures::future::BoxFuture;
 use wire::api_error::ApiError;
@@ -37,6 +38,8 @@ pub struct RecoverPartitionRequest {
     pub dry_run: bool,
     /// Succeed without doing anything if the partition still has a majority.
     pub if_needed: bool,
+    /// The number of offsets to skip. By default, there is a gap unless nothing is lost.
+    pub gap: Option<u64>,
 }
 
 /// The outcome of a partition recovery, or the expected outcome of a dry run.
@@ -52,6 +55,8 @@ pub struct PartitionRecoveryOutcome {
     pub unapplied_entries: u64,
     /// The possible data loss.
     pub loss: RecoveryLossEstimate,
+    /// The number of offsets between the survivor's records and new ones.
+    pub gap: u64,
     /// The survivor's leader epoch; `None` if it has not become leader yet.
     pub epoch: Option<LeaderEpoch>,
 }
@@ -74,7 +79,7 @@ impl Api {
     /// # Errors
     /// `UnknownTopic` or `UnknownPartition`; `Conflict` if the partition has a majority or no replica
     /// survives; `NotReady` if a missing replica is still starting; `InvalidRequest` if `accepts_loss` is not
-    /// set.
+    /// set, or the gap is not possible.
     pub fn recover_partition(
         &self,
         context: &RequestContext,
@@ -84,7 +89,8 @@ impl Api {
         self.access.run_admitted(
             self.access.admit(context, Operation::RecoverPartition, &[CLUSTER_RESOURCE]),
             async move {
-                let RecoverPartitionRequest { topic_partition, accepts_loss, dry_run, if_needed } = request;
+                let RecoverPartitionRequest { topic_partition, accepts_loss, dry_run, if_needed, gap } =
+                    request;
                 let image = self.access.deps().metadata.image();
                 let topic = self.routing.topic(&image, &topic_partition.topic)?;
                 let partition = replica_lookup::partition(topic, topic_partition.partition)?;
@@ -95,22 +101,20 @@ impl Api {
                 };
                 let replicas =
                     self.collect_replicas(&vec![(&**topic, &**partition)], &describe_request, deadline).await;
-                let is_metadata_recovered =
-                    self.access.deps().groups.peers().local_hello().recovery_epoch.number > 0;
-                let mut plan = match plan_partition_recovery(
-                    &image,
-                    partition,
-                    &replicas,
-                    &self.access.deps().config.replica,
-                    is_metadata_recovered,
-                ) {
+                let mut plan = match plan_partition_recovery(&image, partition, &replicas) {
                     Err(RecoveryRejection::NotNeeded(_)) if if_needed => return Ok(None),
                     plan => plan?,
                 };
-                if topic.is_tiered() {
-                    let id = TopicIdPartition { topic: topic.id, partition: partition.index };
-                    self.correct_loss_estimate(id, &mut plan.outcome).await;
+                let id = TopicIdPartition { topic: topic.id, partition: partition.index };
+                let remote_end = if topic.is_tiered() { self.remote_end(id).await } else { None };
+                let outcome = &mut plan.outcome;
+                if outcome.loss == RecoveryLossEstimate::Nothing
+                    && (remote_end > Some(outcome.end) || !self.access.deps().wal.syncs_every_write())
+                {
+                    outcome.loss = RecoveryLossEstimate::Unknown;
                 }
+                let used = image.used_offsets_after(id, outcome.end, remote_end);
+                outcome.gap = choose_gap(&image, topic, outcome, used, gap)?;
                 if dry_run {
                     return Ok(Some(plan.outcome));
                 }
@@ -119,9 +123,13 @@ impl Api {
                 }
                 let (group, survivor) = (partition.group, plan.survivor);
                 let known = partition.all_replicas().map(|replica| replica.id).collect();
-                self.access
-                    .propose_metadata(Command::RecoverReplica { group, survivor, known }, deadline)
-                    .await?;
+                let command = if image.feature_level >= feature_level::OFFSET_GAPS {
+                    let PartitionRecoveryOutcome { end, gap, .. } = plan.outcome;
+                    Command::RecoverPartition(RecoverPartition { group, survivor, known, end, gap })
+                } else {
+                    Command::RecoverReplica { group, survivor, known }
+                };
+                self.access.propose_metadata(command, deadline).await?;
                 let epoch = self.routing.wait_for_image(deadline, |image| {
                     let (_, partition) = image.group(group)?;
                     (partition.leader == Some(survivor)).then_some(partition.leader_epoch)
@@ -131,20 +139,10 @@ impl Api {
         )
     }
 
-    /// Withdraws an estimate that remote storage contradicts. The estimate relies on the leader and the ISR in the
-    /// metadata, which are outdated if the lost brokers could not report a change.
-    async fn correct_loss_estimate(
-        &self,
-        partition: TopicIdPartition,
-        outcome: &mut PartitionRecoveryOutcome,
-    ) {
+    /// Returns the offset after the last uploaded record, if remote storage responds.
+    async fn remote_end(&self, partition: TopicIdPartition) -> Option<Offset> {
         let listing = Box::pin(self.access.deps().partitions.remote_storage().stored_end(partition));
-        if let Ok(Ok(stored_end)) = tokio::time::timeout(LISTING_TIMEOUT, listing).await
-            && stored_end > outcome.end
-            && !matches!(outcome.loss, RecoveryLossEstimate::AtLeast { .. })
-        {
-            outcome.loss = RecoveryLossEstimate::Unknown;
-        }
+        tokio::time::timeout(LISTING_TIMEOUT, listing).await.ok()?.ok()
     }
 
     /// Recovers the cluster after a majority of the metadata voters was lost permanently. The surviving
@@ -204,13 +202,11 @@ impl From<RecoveryRejection> for ApiError {
 }
 
 /// Chooses the surviving replica and estimates the data loss, based on the state that the replicas report.
-/// Metadata that has been through an unclean recovery may lack later leaders and ISR changes.
+/// The leader and the ISR in the metadata prove nothing, because the lost brokers may have failed to report a change.
 fn plan_partition_recovery(
     image: &MetadataImage,
     partition: &Partition,
     replicas: &[ReplicaDescription],
-    limits: &ReplicationConfig,
-    is_metadata_recovered: bool,
 ) -> Result<UncleanRecoveryPlan, RecoveryRejection> {
     let name = replicas.first().map_or_else(String::new, |replica| replica.topic_partition.to_string());
     let conflict = |message: String| ApiError::new(ErrorCode::Conflict, message);
@@ -220,13 +216,24 @@ fn plan_partition_recovery(
     };
     let (alive, unavailable): (Vec<_>, Vec<_>) =
         replicas.iter().partition(|replica| replica.error.is_empty() && !is_lost(replica));
+    let has_returned = |replica: &&ReplicaDescription| {
+        let can_reinstate =
+            partition.replica(replica.id).is_some_and(|voter| image.can_reinstate(partition, voter));
+        can_reinstate && !replica.lost && replica.raft.last_log_index > 0
+    };
+    let returned: Vec<_> = replicas.iter().filter(has_returned).collect();
     // The log with the highest last term, and among those the longest, contains every entry that any survivor
     // knows to be committed.
     let rank = |replica: &&&ReplicaDescription| {
         let is_voter = partition.replicas.iter().any(|replica_entry| replica_entry.id == replica.id);
         (replica.raft.last_term, replica.raft.last_log_index, is_voter, std::cmp::Reverse(replica.broker))
     };
-    let starting = unavailable.iter().find(|replica| replica.broker_responded && !is_lost(replica));
+    let starting = unavailable.iter().find(|replica| {
+        // The replacement of a returned replica does not start.
+        replica.broker_responded
+            && !is_lost(replica)
+            && returned.iter().all(|old| old.broker != replica.broker)
+    });
     let starting = starting.map(|starting| {
         // The error is retriable, so clients retry automatically while the replica starts.
         let message =
@@ -236,21 +243,14 @@ fn plan_partition_recovery(
             .hint("wait for the replica to start")
             .retry_after_ms(REPLICA_STARTING_RETRY_MS)
     });
-    let Some(survivor) = alive.iter().max_by_key(rank) else {
-        if let Some(starting) = starting {
-            return Err(starting.into());
-        }
-        let brokers = format_brokers(replicas.iter().map(|replica| replica.broker));
-        return Err(conflict(format!("{name} has no surviving replica"))
-            .reason(format!("its replicas were on {brokers}"))
-            .hint(format!(
-                "start one of these brokers with its data directory; if all of them are permanently lost, {}",
-                image.lost_partition_remedy(partition.group)
-            ))
-            .into());
+    let newest = alive.iter().chain(&returned).max_by_key(rank);
+    let Some(newest) = newest else {
+        return Err(starting.unwrap_or_else(|| no_survivor_error(image, partition, &name)).into());
     };
-    let voters: BTreeSet<ReplicaId> = match survivor.voters.as_slice() {
-        [] => partition.replicas.iter().map(|replica| replica.id).collect(),
+    let newest_running = alive.iter().max_by_key(rank).unwrap_or(newest);
+    let listed_voters: BTreeSet<ReplicaId> = partition.replicas.iter().map(|replica| replica.id).collect();
+    let voters = match newest_running.voters.as_slice() {
+        [] => listed_voters.clone(),
         voters => voters.iter().copied().collect(),
     };
     let majority = voters.len() / 2 + 1;
@@ -269,33 +269,76 @@ fn plan_partition_recovery(
         return Err(starting.into());
     }
     check_feature_level(image)?;
-    let loss = if voters.len() - live_voters < majority {
-        // Every acknowledged record is on a majority of the replicas, so at least one survivor has it.
-        RecoveryLossEstimate::Nothing
-    } else if !is_metadata_recovered
-        && partition.leader == Some(survivor.id)
-        && survivor.raft.last_term >= u64::from(partition.leader_epoch.0)
-    {
-        RecoveryLossEstimate::Nothing
-    } else if survivor.raft.leader_commit_index > survivor.raft.last_log_index {
-        RecoveryLossEstimate::AtLeast {
-            entries: survivor.raft.leader_commit_index - survivor.raft.last_log_index,
-        }
-    } else if !is_metadata_recovered && partition.isr.contains(&survivor.id) {
-        RecoveryLossEstimate::Recent { ms: limits.lag_max_ms }
-    } else {
-        RecoveryLossEstimate::Unknown
-    };
+    // Every acknowledged record is on a majority of the voters, unless their set was changing.
+    let is_shrinking = partition.removing.is_some() && partition.adding.is_none();
+    let is_complete = voters.len() - live_voters < majority && voters == listed_voters && !is_shrinking;
+    // A returned volume can be an outdated copy.
+    let survivor = if is_complete { newest_running } else { newest };
+    let loss = if is_complete { RecoveryLossEstimate::Nothing } else { known_loss(survivor) };
     let abandoned = partition.all_replicas().filter(|replica| replica.id != survivor.id);
+    let abandoned =
+        abandoned.filter(|replica| !(has_returned(survivor) && replica.broker == survivor.broker));
     let outcome = PartitionRecoveryOutcome {
         survivor: survivor.broker,
-        fenced_brokers: abandoned.map(|replica| replica.broker).collect(),
+        fenced_brokers: abandoned
+            .map(|replica| replica.broker)
+            .collect::<BTreeSet<_>>()
+            .into_iter()
+            .collect(),
         end: survivor.last_stable_offset,
         unapplied_entries: survivor.raft.last_log_index.saturating_sub(survivor.raft.applied),
         loss,
+        gap: 0,
         epoch: None,
     };
     Ok(UncleanRecoveryPlan { survivor: survivor.id, outcome })
+}
+
+fn known_loss(survivor: &ReplicaDescription) -> RecoveryLossEstimate {
+    match survivor.raft.leader_commit_index.saturating_sub(survivor.raft.last_log_index) {
+        0 => RecoveryLossEstimate::Unknown,
+        entries => RecoveryLossEstimate::AtLeast { entries },
+    }
+}
+
+fn no_survivor_error(image: &MetadataImage, partition: &Partition, name: &str) -> ApiError {
+    ApiError::new(ErrorCode::Conflict, format!("{name} has no surviving replica"))
+        .reason(format!("its replicas were on {}", format_brokers(partition.brokers())))
+        .hint(format!(
+            "start one of these brokers with its data directory; if all of them are permanently lost, {}",
+            image.lost_partition_remedy(partition.group)
+        ))
+}
+
+/// Returns the number of offsets that the survivor will skip. `used` offsets after its end are known to have had records.
+fn choose_gap(
+    image: &MetadataImage,
+    topic: &Topic,
+    outcome: &PartitionRecoveryOutcome,
+    used: u64,
+    requested: Option<u64>,
+) -> Result<u64, ApiError> {
+    let (possible, reason) = if image.feature_level < feature_level::OFFSET_GAPS {
+        let supported = image.broker(outcome.survivor).and_then(|broker| broker.tagged_fields.get(LEVEL_TAG));
+        let leaves_gap = image.allows_gaps(topic) && supported >= Some(feature_level::OFFSET_GAPS);
+        let gap = if leaves_gap { DEFAULT_GAP } else { 0 };
+        (gap..=gap, format!("the gap is {gap} until the upgrade of the cluster is finalized"))
+    } else if image.allows_gaps(topic) {
+        (0..=MAX_GAP, format!("the maximum is {MAX_GAP}"))
+    } else {
+        (0..=0, "a mirror or a restore determines the offsets of this topic".to_owned())
+    };
+    match requested {
+        Some(gap) if possible.contains(&gap) => Ok(gap),
+        Some(gap) => {
+            let message = format!("cannot skip {gap} offsets in topic {}", topic.name);
+            Err(ApiError::new(ErrorCode::InvalidRequest, message).reason(reason))
+        }
+        None if outcome.loss == RecoveryLossEstimate::Nothing || possible.start() == possible.end() => {
+            Ok(*possible.start())
+        }
+        None => Ok(used + DEFAULT_GAP),
+    }
 }
 
 /// Checks that all brokers support the recovery command. It requires a feature level that a cluster with
@@ -405,13 +448,7 @@ mod tests {
         replicas: &[ReplicaDescription],
     ) -> Result<UncleanRecoveryPlan, RecoveryRejection> {
         let image = cluster.state.image();
-        plan_partition_recovery(
-            image,
-            &image.topic("t").unwrap().partitions[0],
-            replicas,
-            &ReplicationConfig::default(),
-            false,
-        )
+        plan_partition_recovery(image, &image.topic("t").unwrap().partitions[0], replicas)
     }
 
     #[test]
@@ -465,50 +502,28 @@ mod tests {
         };
         assert_eq!(
             loss(&cluster, running_replica(&cluster, 1, 4, 9)),
-            RecoveryLossEstimate::Nothing,
-            "the survivor was the leader"
+            RecoveryLossEstimate::Unknown,
+            "a former leader cannot know of its successors"
         );
-        assert!(matches!(
-            loss(&cluster, running_replica(&cluster, 2, 4, 9)),
-            RecoveryLossEstimate::Recent { .. }
-        ));
         let mut lagging = running_replica(&cluster, 2, 4, 9);
         lagging.raft.leader_commit_index = 12;
         assert_eq!(loss(&cluster, lagging), RecoveryLossEstimate::AtLeast { entries: 3 });
-        let isr = [1, 2].map(ReplicaId).to_vec();
-        let report =
-            engine::metadata::command::IsrReport { group, leader: ReplicaId(1), epoch: LeaderEpoch(4), isr };
-        cluster.apply_ok(Command::ReportIsr(vec![report]));
-        assert_eq!(
-            loss(&cluster, running_replica(&cluster, 3, 4, 9)),
-            RecoveryLossEstimate::Unknown,
-            "the survivor was not in the ISR"
-        );
     }
 
     #[test]
-    fn recovered_metadata_does_not_prove_that_nothing_was_lost() {
-        let mut cluster = cluster();
-        let group = cluster.state.image().topic("t").unwrap().partitions[0].group;
-        let report = LeaderReport { group, replica: ReplicaId(1), epoch: LeaderEpoch(4) };
-        cluster.apply_ok(Command::ReportLeaders(vec![report]));
-        let replicas = [
-            running_replica(&cluster, 1, 4, 9),
-            unreachable_replica(&cluster, 2),
-            unreachable_replica(&cluster, 3),
-        ];
-        let (image, limits) = (cluster.state.image(), ReplicationConfig::default());
-        let losses = [false, true].map(|is_recovered| {
-            let plan = plan_partition_recovery(
-                image,
-                image.group(group).unwrap().1,
-                &replicas,
-                &limits,
-                is_recovered,
-            );
-            plan.unwrap().outcome.loss
+    fn half_of_a_joint_membership_does_not_prove_that_nothing_was_lost() {
+        let mut cluster = MetadataFixture::with_brokers(4);
+        cluster.apply_ok(Command::RaiseLevel { level: feature_level::REPLICA_MOVES });
+        cluster.apply_ok(Command::CreateTopic(new_topic(1, "t", 1, 3)));
+        let partition = cluster.state.image().topic("t").unwrap().partitions[0].clone();
+        let to = (1..=4).map(BrokerId).find(|broker| partition.replica_on(*broker).is_none()).unwrap();
+        cluster.apply_ok(Command::ReplaceReplica { group: partition.group, old: ReplicaId(3), to });
+        let running = [3, 4].map(|id| ReplicaDescription {
+            voters: (1..=4).map(ReplicaId).collect(),
+            ..running_replica(&cluster, id, 1, 5)
         });
-        assert_eq!(losses, [RecoveryLossEstimate::Nothing, RecoveryLossEstimate::Unknown]);
+        let replicas = [[1, 2].map(|id| unreachable_replica(&cluster, id)), running].concat();
+        assert_eq!(plan_for(&cluster, &replicas).unwrap().outcome.loss, RecoveryLossEstimate::Unknown);
     }
 
     #[test]

@@ -14,7 +14,7 @@ use wire::ids::{LeaderEpoch, Offset, TopicIdPartition};
 use wire::limits::{BATCH_BYTES_MAX, INFLATED_BYTES_MAX};
 use wire::record::{
     BATCH_HEADER_LEN, BatchHeader, Compression, DecompressedBatch, decompress_batch, filler, validate_batch,
-    widen_zstd_window,
+    with_portable_framing,
 };
 
 use super::MirrorLayer;
@@ -128,7 +128,7 @@ impl MirrorLayer {
     }
 }
 
-/// Gives a zstd batch a window that every released consumer accepts. Returns `None`, and leaves the batch unchanged,
+/// Gives a compressed batch a framing that every consumer accepts. Returns `None`, and leaves the batch unchanged,
 /// if it cannot be decoded or would exceed `max_bytes`.
 fn make_readable(batch: &mut Bytes, max_bytes: usize) -> Option<()> {
     let decompressed_len = {
@@ -137,7 +137,7 @@ fn make_readable(batch: &mut Bytes, max_bytes: usize) -> Option<()> {
         decompressed.records().len()
     };
     let header = BatchHeader::parse(batch).ok()?;
-    *batch = match widen_zstd_window(header, batch, decompressed_len) {
+    *batch = match with_portable_framing(header, batch, decompressed_len) {
         Some((_, widened)) => widened,
         None => recompress_compactly(batch, INFLATED_BYTES_MAX)
             .ok()
@@ -201,12 +201,13 @@ fn validate_copied_batch(batch: &Bytes) -> Result<BatchHeader, ApiError> {
     Err(ApiError::new(ErrorCode::InvalidRequest, message))
 }
 
-fn fillers(gap: Range<u64>) -> impl Iterator<Item = Bytes> {
-    let starts = std::iter::successors(Some(gap.start), |start| start.checked_add(FILLER_OFFSETS_MAX));
-    let end = gap.end;
-    starts
-        .take_while(move |start| *start < end)
-        .map(move |start| filler(start..end.min(start + FILLER_OFFSETS_MAX), LeaderEpoch(0)))
+/// The fillers have equal sizes, because a short last one would not be recognized as part of a gap.
+fn fillers(mut gap: Range<u64>) -> impl Iterator<Item = Bytes> {
+    std::iter::from_fn(move || {
+        let (start, remaining) = (gap.start, gap.end.saturating_sub(gap.start));
+        gap.start += remaining.checked_div(remaining.div_ceil(FILLER_OFFSETS_MAX))?;
+        Some(filler(start..gap.start, LeaderEpoch(0)))
+    })
 }
 
 #[cfg(test)]
@@ -249,7 +250,7 @@ mod tests {
         assert_eq!(layout(2, batches, 10, 0), Ok((2, vec![(2..5, 0), (5..7, 2), (7..8, 1), (8..10, 0)])));
         assert_eq!(layout(4, Vec::new(), 4, 1), Ok((4, Vec::new())));
         let far = FILLER_OFFSETS_MAX;
-        assert_eq!(layout(0, Vec::new(), far + 1, 0), Ok((0, vec![(0..far, 0), (far..far + 1, 0)])));
+        assert_eq!(layout(0, Vec::new(), far + 1, 0), Ok((0, vec![(0..far / 2, 0), (far / 2..far + 1, 0)])));
     }
 
     #[test]
@@ -292,6 +293,20 @@ mod tests {
             assert_eq!(validate_batch(&stored).unwrap().base_offset, 7);
             assert_eq!(decode_strictly(&stored).unwrap(), records);
         }
+    }
+
+    #[test]
+    fn lz4_frame_with_padding_is_recompressed() {
+        let mut builder = RecordBatchBuilder::new(Compression::Lz4).producer(ProducerId(1), 0, 0);
+        builder.push(5, None, Some(&[7; 5000]), &[]);
+        let ordinary = builder.build().unwrap();
+        let mut padded = [&ordinary[..], &[0]].concat();
+        // The low byte of the batch length.
+        padded[11] += 1;
+        seal(&mut padded);
+        let mut stored = Bytes::from(padded);
+        make_readable(&mut stored, BATCH_BYTES_MAX).unwrap();
+        assert_eq!(stored, ordinary);
     }
 
     #[test]

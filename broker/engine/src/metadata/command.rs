@@ -19,6 +19,8 @@ use super::group_config::GroupConfig;
 pub use super::image::BrokerRegistration;
 use super::job::{JobEndRecord, StartJob};
 use super::mirror::{MirrorCommand, MirrorFence};
+use super::offset_gaps::OffsetGaps;
+use super::recovery::RecoverPartition;
 use super::remote_storage::RemoteStorageCommand;
 use super::secret_text::SecretText;
 use super::storage::codec;
@@ -409,6 +411,11 @@ pub enum Command {
     EvictTransactionalIds(Vec<IdleTransactionalId>),
     /// Like [`GroupCommand::RecordLoss`] for every group, at a constant cost. Requires feature level 15.
     ReportLogStart(TopicIdPartition, ReportedLogStart),
+    /// Like [`Command::RecoverReplica`], with a chosen gap. Aborts the partition's open transactions. Requires feature
+    /// level 16.
+    RecoverPartition(RecoverPartition),
+    /// Lists the gaps that replicas have applied. Requires feature level 16.
+    ReportOffsetGaps(Vec<(RaftGroupId, ReplicaId, OffsetGaps)>),
 }
 
 /// An atomic, conditional update of a group's settings and its queue.

@@ -186,8 +186,15 @@ features! {
     /// Adds a field of the registration, [`Command::EvictTransactionalIds`], [`Command::ReportLogStart`] and a snapshot section.
     CLUSTER_LIMITS = 15, "higher, configurable limits on consumer groups and transactional IDs";
 
+    /// Adds [`Command::RecoverPartition`], [`Command::ReportOffsetGaps`], three snapshot sections and a marker file.
+    /// [`Command::SkipIds`] also fences transactional producers.
+    OFFSET_GAPS = 16,
+        "the offsets that a recovery skips do not count as records, and an operator can choose their number",
+        "a recovery aborts open transactions, and can continue from a volume that has returned";
     /// Heartbeats carry the broken links of their sender.
     LINK_REPORTS = crate::raft::LINK_REPORTS_LEVEL, "a broker outside the connected majority sends its clients to other brokers";
+    /// Adds a flag of the appends with checksums, and an envelope in a partition's transaction state.
+    BOUNDED_SEQUENCE_CONFLICTS = 16, "order and deduplication resume after a producer reuses sequence numbers, and late copies of aborted batches are rejected";
     /// Adds three values of [`crate::partition::ProducerKind`], and a flag of the entries that a mirror writes.
     SDK_PRODUCERS = 16, "concurrent SDK calls share requests, and do not evict idempotency keys or Kafka producers";
 }

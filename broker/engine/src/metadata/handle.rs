@@ -90,7 +90,7 @@ pub enum MetadataStartError {
     /// The newest usable snapshot ends before the start of the metadata log.
     #[error(
         "the metadata snapshot that covers the log up to index {purged} is missing or corrupt; nothing was \
-         deleted: restore it, or see \"Recover a damaged broker\" in docs/recovery.md"
+         deleted: restore it, or see \"Replace a disk or a machine\" in docs/recovery.md"
     )]
     MissingSnapshot {
         /// The index of the last entry that was purged from the log.

@@ -19,7 +19,9 @@ use super::cron::Cron;
 use super::group_config::GroupConfig;
 use super::job::{Job, JobSpec};
 use super::mirror::{DETACHED_TOPICS_LEVEL, MirrorRegistry, TopicRole};
+use super::offset_gaps::OffsetGaps;
 use super::partition_list::PartitionList;
+use super::recovery::PartitionRecovery;
 use super::remote_storage::{RemoteLocation, RemoteStorageState};
 use super::secret_text::SecretText;
 use super::storage::tagged_fields::{TaggedFields, two_addresses};
@@ -437,6 +439,12 @@ pub struct MetadataImage {
     pub security_bytes: usize,
     /// The replicas that were fenced when their partition was recovered without its quorum.
     pub fenced_replicas: Arc<BTreeMap<RaftGroupId, FencedReplicas>>,
+    /// The latest unclean recovery of each partition that has had one.
+    pub recoveries: ChunkedMap<RaftGroupId, PartitionRecovery>,
+    /// The lost replicas from which a recovery has continued, each with the ID of its data directory.
+    pub reinstated_replicas: ChunkedMap<ReplicaId, Uuid>,
+    /// See [`MetadataImage::offset_gaps`].
+    pub offset_gaps: ChunkedMap<TopicIdPartition, OffsetGaps>,
     /// Operator jobs by number, including recently ended ones.
     pub jobs: Arc<BTreeMap<u64, Arc<Job>>>,
     /// Maps the incarnations (data directories) of removed brokers to their broker ids.
@@ -629,7 +637,10 @@ impl MetadataImage {
 
     /// Returns true if the replica's data was lost with an earlier disk of its broker.
     pub fn is_lost(&self, replica: Replica) -> bool {
-        self.brokers.get(&replica.broker).is_some_and(|broker| replica.id < broker.lost_below)
+        self.brokers.get(&replica.broker).is_some_and(|broker| {
+            replica.id < broker.lost_below
+                && self.reinstated_replicas.get(&replica.id) != Some(&broker.incarnation)
+        })
     }
 
     /// Returns true if a replica is lost or corrupt. Only such a replica is replaced on its own broker.
@@ -638,11 +649,10 @@ impl MetadataImage {
             || partition.adding.is_some_and(|new| new.broker == replica.broker && new != replica)
     }
 
-    /// Returns true if a broker may delete the data of a replica that it finds in its data directory (I11).
+    /// Returns true if a broker may delete or quarantine a replica that it finds in its data directory (I11).
     ///
     /// Absence from the image is not sufficient, because a stale image lacks newer replicas. Either the topic
-    /// was explicitly purged, or the image contains the partition, is newer than the replica, and no longer
-    /// lists it.
+    /// was explicitly purged, or the image is provably newer than the replica and does not list it.
     pub fn may_remove(&self, topic: TopicId, group: RaftGroupId, replica: ReplicaId) -> bool {
         if self.purged.contains_key(&topic) {
             return true;
@@ -651,7 +661,7 @@ impl MetadataImage {
             Some((id, partition)) => {
                 *id == topic && replica < self.next_replica && partition.replica(replica).is_none()
             }
-            None => mutant::is_active(Mutant::OrphanDeleted),
+            None => self.predates_recovery(replica),
         }
     }
 

@@ -14,7 +14,7 @@ use wire::ids::{PartitionIndex, RaftGroupId, ReplicaId, TopicId};
 
 use super::keys::index_state::KeyIndexStats;
 use super::keys::indexer;
-use super::lifecycle::{lost_offset_reset, reconcile};
+use super::lifecycle::{gap_report, reconcile, unclean_start};
 use super::manager_context::{PartitionManagerArgs, PartitionManagerContext};
 use super::mirror::write_mode_sync;
 use super::produce::producer_expiry;
@@ -59,13 +59,7 @@ impl PartitionManager {
         scrub::peer_service::register(&shared);
         tasks.spawn("scrub", scrub::background::run(shared.clone(), stop));
         producer_expiry::spawn(&shared);
-        if !shared.wal.syncs_every_write() {
-            let started_ms = shared.groups.peers().time().now_ms();
-            tasks.spawn_until_stopped(
-                "lost-offset-reset",
-                lost_offset_reset::after_start(shared.clone(), started_ms),
-            );
-        }
+        tasks.spawn_until_stopped("gap-report", gap_report::run(shared.clone()));
         if shared.remote.is_configured() {
             shared.remote.spawn_probes(&tasks);
             tasks.spawn_until_stopped("remote-leaders", leader_tasks::start(shared.clone()));
@@ -122,6 +116,7 @@ impl PartitionManager {
         locked(&self.0.recovered)
             .get(&group.0)
             .is_some_and(|found| found.replica == replica.0 && found.corrupt)
+            || self.0.may_have_removed(group, replica)
     }
 
     /// When segments were last flushed; `None` if there has been no flush since startup.
@@ -269,6 +264,7 @@ impl PartitionManager {
         // A leader briefly waits for its requests in flight, which must not add up over thousands of groups.
         let closed = self.all().into_iter().map(|replica| self.0.groups.close(replica.group()));
         futures::future::join_all(closed).await;
+        unclean_start::record_clean_stop(&self.0).await;
         indexer::close(&self.0).await;
         flushed
     }

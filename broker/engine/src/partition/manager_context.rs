@@ -13,8 +13,10 @@ use tokio::sync::{Notify, OnceCell, Semaphore, watch};
 use tokio::time::Instant;
 use wire::ids::{BrokerId, RaftGroupId, ReplicaId, TopicId};
 
+use super::apply::offset_gap::UnreportedGaps;
 use super::apply::replica_log::ReplicaLog;
 use super::keys::index_state::BrokerKeyIndex;
+use super::lifecycle::unclean_start::UncleanStartState;
 use super::remote::connection::RemoteStorage;
 use super::replica::Replica;
 use super::replica_map::ReplicaMap;
@@ -99,6 +101,8 @@ pub(crate) struct PartitionManagerContext {
     pub(crate) corruption_found: Arc<Notify>,
     /// Notified when a compaction round is requested.
     pub(crate) compaction_requested: Arc<Notify>,
+    pub(crate) unreported_gaps: Arc<UnreportedGaps>,
+    pub(crate) unclean_start: UncleanStartState,
     pub(crate) key_index: BrokerKeyIndex,
     pub(crate) scrub: BrokerScrubState,
     /// Bytes applied since the last flush.
@@ -120,6 +124,8 @@ pub(crate) struct RetiredReplica {
     pub topic: TopicId,
     pub group: RaftGroupId,
     pub replica: ReplicaId,
+    /// True if the replica ran since this broker started, which shows that the current metadata once listed it.
+    pub was_open: bool,
 }
 
 impl std::ops::Deref for PartitionManagerContext {
@@ -160,6 +166,8 @@ impl PartitionManagerContext {
             changed_leaders: Mutex::default(),
             corruption_found: Arc::default(),
             compaction_requested: Arc::default(),
+            unreported_gaps: Arc::default(),
+            unclean_start: UncleanStartState::default(),
             key_index: BrokerKeyIndex::default(),
             scrub: BrokerScrubState::default(),
             dirty: Arc::default(),
@@ -246,6 +254,13 @@ impl PartitionManagerContext {
         if new {
             tracing::error!(raft_group = %group, reason, "replica is unavailable");
         }
+    }
+
+    /// Returns true if this broker lacks a replica whose removal the recovered metadata may have missed. An empty
+    /// replica with its ID could help an outdated one to win an election (I4).
+    pub(crate) fn may_have_removed(&self, group: RaftGroupId, replica: ReplicaId) -> bool {
+        self.metadata.image().predates_recovery(replica)
+            && self.wal.group_state(group.0).is_none_or(|stored| stored.replica != replica.0)
     }
 
     /// Closes an open replica.

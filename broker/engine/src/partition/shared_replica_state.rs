@@ -81,6 +81,8 @@ pub(crate) struct SharedReplicaState {
     pub deleted: AtomicBool,
     /// True while the topic is being restored from a backup. Queues deliver none of its records until then.
     pub restoring: AtomicBool,
+    /// True from an unclean start until the replica follows a leader or has skipped offsets.
+    pub may_lack_records: AtomicBool,
     /// Log settings that do not depend on the topic.
     pub base_log_config: LogConfig,
     /// When this replica became leader; `None` if it is not the leader.

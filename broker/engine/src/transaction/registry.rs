@@ -225,6 +225,24 @@ impl TransactionRegistry {
         }
     }
 
+    /// Aborts the open transactions that may have lost records in a partition, as if they had expired.
+    pub(crate) fn abort_open_in(&mut self, partition: TopicIdPartition, next_number: &mut u64) {
+        let affected =
+            self.open().filter(|(_, entry)| entry.state.partitions().any(|other| *other == partition));
+        for id in affected.map(|(id, _)| id.clone()).collect::<Vec<_>>() {
+            self.update(&id, |entry| entry.fence(Some(entry.producer), next_number));
+        }
+    }
+
+    /// Aborts all open transactions and replaces all producer IDs, after this state may have been rolled back. A running
+    /// producer could otherwise commit a part of a transaction, and a new one could get an epoch that is already fenced.
+    pub(crate) fn fence_all_producers(&mut self, next_number: &mut u64) {
+        let all = self.entries(false).chain(self.entries(true));
+        for id in all.map(|(id, _)| id.to_owned()).collect::<Vec<_>>() {
+            self.update(&id, |entry| entry.replace_producer(next_number));
+        }
+    }
+
     /// Discards a group's pending offsets for these partitions, or for all partitions if the list is empty.
     /// Called when the offsets were committed or deleted outside the transaction, which takes precedence.
     pub fn discard_pending_offsets(&mut self, group: &GroupId, partitions: &[TopicIdPartition]) {

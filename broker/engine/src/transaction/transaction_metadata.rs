@@ -430,8 +430,17 @@ impl TransactionMetadata {
         if outcome == TxnOutcome::Commit { offsets } else { PendingOffsetsByGroup::new() }
     }
 
+    /// Aborts any open transaction, and assigns a producer ID that no client has.
+    pub(super) fn replace_producer(&mut self, counter: &mut u64) {
+        if matches!(self.state, TxnState::Open { .. }) {
+            self.fence(None, counter);
+        }
+        self.previous_producer = None;
+        self.producer = new_identity(ProducerOwnerHash::from_producer(self.producer.id), counter);
+    }
+
     /// Aborts the open transaction and fences its producer.
-    fn fence(&mut self, previous: Option<ProducerIdentity>, counter: &mut u64) {
+    pub(super) fn fence(&mut self, previous: Option<ProducerIdentity>, counter: &mut u64) {
         self.end_and_bump_epoch(TxnOutcome::Abort, previous, counter);
     }
 

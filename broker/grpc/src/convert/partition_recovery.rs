@@ -9,10 +9,9 @@ pub(crate) fn recovery_response(recovery: Option<PartitionRecoveryOutcome>) -> p
     let Some(recovery) = recovery else {
         return pb::RecoverPartitionResponse { needless: true, ..Default::default() };
     };
-    let (missing_entries, recent_ms) = match recovery.loss {
-        RecoveryLossEstimate::AtLeast { entries } => (entries, 0),
-        RecoveryLossEstimate::Recent { ms } => (0, ms),
-        RecoveryLossEstimate::Nothing | RecoveryLossEstimate::Unknown => (0, 0),
+    let missing_entries = match recovery.loss {
+        RecoveryLossEstimate::AtLeast { entries } => entries,
+        RecoveryLossEstimate::Nothing | RecoveryLossEstimate::Unknown => 0,
     };
     pb::RecoverPartitionResponse {
         survivor: recovery.survivor.0,
@@ -21,7 +20,7 @@ pub(crate) fn recovery_response(recovery: Option<PartitionRecoveryOutcome>) -> p
         entries_behind: recovery.unapplied_entries,
         missing: recovery.loss.name().to_owned(),
         missing_entries,
-        recent_ms,
+        recent_ms: 0,
         leader_epoch: recovery.epoch.map(|epoch| epoch.0),
         needless: false,
     }

@@ -30,7 +30,7 @@ pub(crate) enum PartitionCommand {
     /// Recover a partition that has permanently lost a majority of its replicas (unclean recovery)
     ///
     /// The most up-to-date surviving replica becomes the leader. The other replicas are permanently excluded,
-    /// even if their brokers come back. Acknowledged records may be lost; --dry-run shows how many.
+    /// even if their brokers come back. Acknowledged records may be lost; --dry-run shows what is known.
     #[command(after_help = "Examples:\n  \
         altair-cli partition recover orders/0 --dry-run\n  \
         altair-cli partition recover orders/0 --unsafe\n  \
@@ -48,6 +48,10 @@ pub(crate) enum PartitionCommand {
         /// Show which replica would survive and what may be lost, without changing anything
         #[arg(long)]
         dry_run: bool,
+        /// Number of offsets to skip, so that new records do not reuse those of lost ones; 0 for none [default: 2^31
+        /// after the highest known offset, or none if nothing is lost]
+        #[arg(long, value_name = "OFFSETS")]
+        gap: Option<u64>,
     },
     /// Reassign the replicas of a partition to other brokers
     #[command(after_help = "Example: altair-cli partition move orders/3 --to 1,2,4")]

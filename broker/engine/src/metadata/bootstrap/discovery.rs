@@ -66,13 +66,8 @@ pub(crate) async fn discover(
     let mut addresses = extra_addresses;
     addresses.extend(core.config.seeds.iter().cloned());
     addresses.extend(core.fresh_brokers().into_iter().map(|broker| broker.peer));
-    // If the only seed restarts with an empty disk, it can only find its cluster through the members that
-    // connect to it.
-    if !core.config.seeds.is_empty() {
-        let live_peers =
-            core.groups.peers().health().into_values().filter(|peer| peer.liveness == PeerLiveness::Alive);
-        let members = live_peers.filter_map(|peer| peer.hello).filter(|hello| hello.cluster_id.is_some());
-        addresses.extend(members.map(|hello| hello.peer_addr.clone()));
+    if !core.config.seeds.is_empty() || !*core.joined.borrow() {
+        addresses.extend(connected_members(core));
     }
     addresses.retain(|addr| !addr.is_empty());
     let requests = addresses.into_iter().map(|addr| {
@@ -84,6 +79,15 @@ pub(crate) async fn discover(
         }
     });
     Ok(DiscoveryRoundReplies { replies: join_all(requests).await.into_iter().collect() })
+}
+
+/// Returns the addresses of the cluster members that are in contact with this broker. If the first broker of a cluster
+/// restarts with an empty disk, it knows no others.
+pub(super) fn connected_members(core: &SharedMetadataContext) -> impl Iterator<Item = String> {
+    let live_peers =
+        core.groups.peers().health().into_values().filter(|peer| peer.liveness == PeerLiveness::Alive);
+    let members = live_peers.filter_map(|peer| peer.hello).filter(|hello| hello.cluster_id.is_some());
+    members.map(|hello| hello.peer_addr.clone())
 }
 
 impl DiscoveryReply {

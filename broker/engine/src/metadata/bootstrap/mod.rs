@@ -45,6 +45,9 @@ const ELECTION_DELAY_PER_RANK: Duration = Duration::from_millis(300);
 /// Brokers contact the other members of their cluster at least this often. A broker waits this long before it
 /// bootstraps a cluster alone, because it may be the only seed of an existing cluster and have lost its disk.
 const PEER_CONTACT_TIMEOUT: Duration = Duration::from_millis(2_500);
+/// The same wait for a broker without seeds, which must start quickly. It is enough for members whose connections this
+/// host has been refusing. If they connect later, the broker withdraws.
+const SEEDLESS_CONTACT_TIMEOUT: Duration = Duration::from_millis(200);
 /// The broker stops if every responding seed rejects it for this long, or if its advertised address reaches
 /// another broker for this long. Both indicate a misconfiguration.
 const REJECTION_TIMEOUT: Duration = Duration::from_secs(5);
@@ -284,12 +287,23 @@ impl BootstrapOrJoinProgress {
         let is_due = self.last_reclaim.is_none_or(|last| last.elapsed() >= MEMBERSHIP_CHECK_INTERVAL)
             && self.address_conflict_since.is_none()
             && !mutant::is_active(mutant::Mutant::ReturningDiskWaits);
-        // The stored addresses of a copied cluster lead to the original.
-        let (seeds, cluster_id) = (&self.core.config.seeds, self.core.cluster_id().await);
-        let is_member = |seed: &&String| matches!(self.discovery.reply_from(seed), Some(DiscoveryReply::OtherBroker(info)) if info.formed && info.cluster_id == cluster_id);
-        let seed = seeds.iter().filter(is_member).cycle().nth(self.join_attempts % seeds.len().max(1));
-        let Some(seed) = seed.filter(|_| is_due).cloned() else { return Ok(()) };
-        let result = self.join(&seed).await;
+        let (me, cluster_id) = (self.core.registration(), self.core.cluster_id().await);
+        let seeds =
+            self.core.config.seeds.iter().filter_map(|seed| match self.discovery.reply_from(seed)? {
+                DiscoveryReply::OtherBroker(info) => Some((seed, &**info)),
+                _ => None,
+            });
+        // The stored addresses of a copied cluster lead to the original, which lists this broker elsewhere.
+        let others = self.discovery.peer_infos().map(|info| (&info.broker.peer, info)).filter(|(_, info)| {
+            info.brokers.iter().any(|listed| listed.broker == me.id && listed.peer == me.peer)
+        });
+        let members: Vec<_> =
+            seeds.chain(others).filter(|(_, info)| info.formed && info.cluster_id == cluster_id).collect();
+        if !is_due || members.is_empty() {
+            return Ok(());
+        }
+        let member = members[self.join_attempts % members.len()].0.clone();
+        let result = self.join(&member).await;
         self.last_reclaim = Some(Instant::now());
         result
     }
@@ -389,8 +403,7 @@ impl BootstrapOrJoinProgress {
             None => available.len() >= core.bootstrap_expect(),
         };
         if has_enough_brokers && peers.has_majority(&available) {
-            let is_alone = available.len() == 1 && record.is_none() && !core.config.seeds.is_empty();
-            if is_alone && self.started_at.elapsed() < PEER_CONTACT_TIMEOUT {
+            if available.len() == 1 && record.is_none() && self.may_belong_to_a_cluster() {
                 return Ok(());
             }
             return self.try_bootstrap(&peers).await;
@@ -410,6 +423,13 @@ impl BootstrapOrJoinProgress {
             peers.majority()
         ));
         Ok(())
+    }
+
+    /// Returns true while a broker that could form a cluster alone may instead be a member that has lost its disk.
+    fn may_belong_to_a_cluster(&self) -> bool {
+        let timeout =
+            if self.core.config.seeds.is_empty() { SEEDLESS_CONTACT_TIMEOUT } else { PEER_CONTACT_TIMEOUT };
+        self.started_at.elapsed() < timeout || discovery::connected_members(&self.core).next().is_some()
     }
 
     /// Tries to bootstrap a cluster with the available peers, once the brokers ranked before this one have

@@ -42,12 +42,6 @@ const RECOVER_TIMEOUT: Duration = Duration::from_secs(5);
 pub enum RecoveryLossEstimate {
     /// No acknowledged data is lost.
     Nothing,
-    /// The survivor was in sync, so at most the data acknowledged shortly before the last leader failed is
-    /// lost.
-    Recent {
-        /// Maximum time by which an in-sync replica can lag its leader, in milliseconds.
-        ms: u64,
-    },
     /// The survivor is known to be missing this many entries, and may be missing more.
     AtLeast {
         /// Number of Raft entries. Each holds one or more changes or records.
@@ -63,7 +57,6 @@ impl RecoveryLossEstimate {
     pub fn name(self) -> &'static str {
         match self {
             Self::Nothing => "nothing",
-            Self::Recent { .. } => "recent",
             Self::AtLeast { .. } => "entries",
             Self::Unknown => "unknown",
         }
@@ -221,10 +214,9 @@ fn choose_survivor(
         return Err(conflict("no reachable broker has the cluster's metadata".to_owned())
             .hint("start a broker with the data directory that it used in this cluster"));
     };
-    let lost = u32::try_from(best.unreachable.len()).unwrap_or(u32::MAX);
-    // Every acknowledged entry is stored on a majority, so losing less than a majority cannot lose every
-    // copy. Otherwise even a former leader can lack entries, because the majority may have continued without it.
-    let loss = if lost <= best.voters / 2 {
+    // Of two voters, each has every acknowledged entry. Otherwise even a former leader can lack entries, because the
+    // majority may have continued without it. Four voters can be two overlapping sets of three.
+    let loss = if best.is_voter && best.voters <= 2 {
         RecoveryLossEstimate::Nothing
     } else if best.reported_commit > best.last_entry.1 {
         RecoveryLossEstimate::AtLeast { entries: best.reported_commit - best.last_entry.1 }
@@ -320,9 +312,11 @@ mod tests {
     }
 
     #[test]
-    fn losing_half_of_an_even_sized_group_loses_no_data() {
+    fn only_one_of_two_voters_provably_has_every_change() {
         let half = VoterRecoveryStatus { voters: 2, has_majority: false, ..voter_status((1, 1), &[1]) };
-        assert_eq!(plan_for(&[(2, half)]).unwrap().loss, RecoveryLossEstimate::Nothing);
+        assert_eq!(plan_for(&[(2, half.clone())]).unwrap().loss, RecoveryLossEstimate::Nothing);
+        let replacing = VoterRecoveryStatus { voters: 4, unreachable: [1, 3].map(BrokerId).into(), ..half };
+        assert_eq!(plan_for(&[(2, replacing)]).unwrap().loss, RecoveryLossEstimate::Unknown);
     }
 
     #[test]

@@ -17,6 +17,7 @@ use wire::error_code::ErrorCode;
 use wire::ids::RaftGroupId;
 
 use crate::metadata::command::{Command, encode_commands};
+use crate::metadata::recovery::SKIPPED_IDS;
 use crate::metadata::shared_context::{SharedMetadataContext, identity_write_error};
 use crate::raft::RaftGroupError;
 use crate::runtime::Env;
@@ -24,9 +25,6 @@ use crate::runtime::Env;
 /// Delay before the surviving broker restarts, so that its response can reach the broker that requested the
 /// recovery.
 const RESTART_DELAY: Duration = Duration::from_millis(300);
-/// Number of ids to skip after a recovery. The lost brokers may have assigned ids to topics and replicas that
-/// no survivor knows about.
-const SKIPPED_IDS: u64 = 1 << 20;
 
 /// An error from entering a new recovery epoch at startup.
 #[derive(Debug, thiserror::Error)]
@@ -128,7 +126,7 @@ pub(crate) async fn complete_recovery(
     let group = RaftGroupId::METADATA;
     let replica = GroupReplicaId { group: group.0, replica: node.metadata_replica };
     let skip_ids = encode_commands(&[Command::SkipIds { count: SKIPPED_IDS }])?;
-    let skip_ids = Some(EntryData::new(skip_ids));
+    let skip_ids = vec![EntryData::new(skip_ids)];
     let result = wal
         .force_single_voter(replica, ReplicaHostBroker { broker: node.broker_id }, applied, skip_ids)
         .await;

@@ -172,7 +172,10 @@ fn rebuild_lost_replicas(view: &ObservedClusterState<'_>, commands: &mut Vec<Com
     if in_flight.is_empty() {
         return;
     }
-    for adding in partitions(view.image).filter_map(|partition| partition.adding) {
+    // The new replica of a partition without a majority copies nothing. It only waits for an unclean recovery.
+    let copying = partitions(view.image)
+        .filter(|partition| partition.is_moving() && !view.image.has_lost_majority(partition));
+    for adding in copying.filter_map(|partition| partition.adding) {
         in_flight.entry(adding.broker).and_modify(|count| *count += usize::from(!view.image.is_lost(adding)));
     }
     if in_flight.values().all(|count| *count >= MAX_REBUILDS_PER_BROKER) {

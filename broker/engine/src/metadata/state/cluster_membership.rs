@@ -83,6 +83,12 @@ impl MetadataState {
             Some(existing) => existing.lost_below,
             None => ReplicaId(0),
         };
+        if let Some(replaced) = existing.filter(|_| !same_disk) {
+            // If that disk returns once more, it may again be an outdated copy.
+            let reinstated =
+                self.image.reinstated_replicas.iter().filter(|(_, disk)| **disk != replaced.incarnation);
+            self.image.reinstated_replicas = reinstated.map(|(replica, disk)| (*replica, *disk)).collect();
+        }
         let was_alive = existing.is_some_and(|existing| !existing.fenced);
         assert!(
             existing.is_none_or(|existing| existing.lost_below <= lost_below),

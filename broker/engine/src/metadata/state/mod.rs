@@ -14,6 +14,7 @@ mod mirror_fence;
 mod mirrors;
 mod queues;
 mod reassignments;
+mod recoveries;
 pub mod remote_storage;
 mod replica_state;
 mod security;
@@ -30,7 +31,6 @@ use wire::ids::{BrokerId, GroupId, ProducerId, RaftGroupId, ReplicaId, TopicId};
 use super::claim::ClaimKind;
 use super::command::{ChangeTopic, Command, CommandReply};
 use super::command_error::MetadataCommandError;
-use super::feature_level;
 use super::image::{MetadataGroupMember, MetadataImage, Partition, Topic};
 use super::limits::{queue_bytes, security_entry_bytes};
 use super::placement::hosted_counts::HostedCountsCache;
@@ -172,12 +172,10 @@ impl MetadataState {
             Command::WithReplicaAssignment(assignment, command) => {
                 self.apply_topic_command(index, command, assignment)
             }
-            Command::AlterTopic { id, set, reset } => self.alter_topic(&ChangeTopic {
-                id: *id,
-                set: set.clone(),
-                reset: reset.clone(),
-                attributes: TopicAttributesChange::default(),
-            }),
+            Command::AlterTopic { id, set, reset } => {
+                let (set, reset, attributes) = (set.clone(), reset.clone(), TopicAttributesChange::default());
+                self.alter_topic(&ChangeTopic { id: *id, set, reset, attributes })
+            }
             Command::ChangeTopic(change) => self.alter_topic(change),
             Command::ReportLeaders(reports) => Ok(self.report_leaders(reports)),
             Command::ReportIsr(reports) => Ok(self.report_isr(reports)),
@@ -202,6 +200,8 @@ impl MetadataState {
             Command::RecoverReplica { group, survivor, known } => {
                 self.recover_replica(*group, *survivor, known)
             }
+            Command::RecoverPartition(command) => self.recover_partition(command),
+            Command::ReportOffsetGaps(reports) => Ok(self.report_offset_gaps(reports)),
             Command::AddReplica { group, to } => self.add_replica(*group, *to),
             Command::DropReplica { group, replica } => self.drop_replica(*group, *replica),
             Command::CompleteDrop { group, replica } => self.complete_drop(*group, *replica),
@@ -307,17 +307,6 @@ impl MetadataState {
             self.image.next_producer = ProducerId(first.0 + u64::from(count));
         }
         Ok(CommandReply::ProducerIds { first, count })
-    }
-
-    fn skip_ids(&mut self, count: u64) -> CommandReply {
-        self.next_group = self.next_group.saturating_add(count);
-        let (replica, producer) = (self.image.next_replica.0, self.image.next_producer.0);
-        self.image.next_replica = ReplicaId(replica.saturating_add(count));
-        self.image.next_producer = ProducerId(producer.saturating_add(count));
-        if self.image.feature_level >= feature_level::SCHEMAS {
-            self.image.schemas.skip_ids();
-        }
-        CommandReply::Done
     }
 
     fn new_replica_id(&mut self) -> ReplicaId {

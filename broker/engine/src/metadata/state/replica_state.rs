@@ -1,6 +1,4 @@
-//! Applies leader reports, ISR reports, and the commands that replace and recover replicas.
-
-use std::sync::Arc;
+//! Applies leader reports, ISR reports, and the commands that replace replicas.
 
 use wire::ids::{BrokerId, RaftGroupId, ReplicaId};
 
@@ -8,7 +6,6 @@ use super::MetadataState;
 use crate::metadata::command::{CommandReply, IsrReport, LeaderReport};
 use crate::metadata::command_error::MetadataCommandError;
 use crate::metadata::image::{Partition, Replica};
-use crate::raft::FencedReplicas;
 
 impl MetadataState {
     pub(super) fn report_leaders(&mut self, reports: &[LeaderReport]) -> CommandReply {
@@ -152,40 +149,6 @@ impl MetadataState {
         if partition.initializer != replica {
             self.update_partition(group, |partition| partition.initializer = replica)?;
         }
-        Ok(CommandReply::Done)
-    }
-
-    /// Makes `survivor` the only replica of a partition, for an unclean recovery. The metadata group
-    /// serializes this decision, so a second recovery with another survivor is rejected.
-    pub(super) fn recover_replica(
-        &mut self,
-        group: RaftGroupId,
-        survivor: ReplicaId,
-        expected_replicas: &[ReplicaId],
-    ) -> Result<CommandReply, MetadataCommandError> {
-        let (_, partition) = self.partition(group)?;
-        let fenced = self.image.fenced_replicas(group);
-        let is_only_replica = partition.replicas.iter().map(|replica| replica.id).eq([survivor]);
-        if is_only_replica && partition.adding.is_none() && fenced.except == survivor {
-            return Ok(CommandReply::Done);
-        }
-        let surviving_replica = partition
-            .replica(survivor)
-            .ok_or(MetadataCommandError::UnknownReplica { group, replica: survivor })?;
-        if !partition.all_replicas().map(|replica| replica.id).eq(expected_replicas.iter().copied()) {
-            let reason = "the partition's replicas were changed concurrently".to_owned();
-            return Err(MetadataCommandError::ReplaceConflict { group, rule: reason });
-        }
-        let fenced = FencedReplicas { below: self.image.next_replica, except: survivor };
-        Arc::make_mut(&mut self.image.fenced_replicas).insert(group, fenced);
-        self.update_partition(group, |partition| {
-            (partition.adding, partition.removing, partition.leader) = (None, None, None);
-            // A Raft group that never had a leader is initialized with the survivor as its only member.
-            (partition.replicas, partition.initial_members) =
-                (vec![surviving_replica], vec![surviving_replica]);
-            (partition.preferred, partition.initializer) = (survivor, survivor);
-            partition.isr = vec![survivor];
-        })?;
         Ok(CommandReply::Done)
     }
 

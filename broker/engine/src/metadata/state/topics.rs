@@ -225,7 +225,12 @@ impl MetadataState {
         for partition in &topic.partitions {
             let location = groups.remove(&partition.group);
             assert_eq!(location, Some((id, partition.index)), "every partition must have its own Raft group");
-            if self.image.fenced_replicas.contains_key(&partition.group) {
+            self.image
+                .offset_gaps
+                .remove(&wire::ids::TopicIdPartition { topic: id, partition: partition.index });
+            if let Some(fenced) = self.image.fenced_replicas.get(&partition.group) {
+                self.image.reinstated_replicas.remove(&fenced.except);
+                self.image.recoveries.remove(&partition.group);
                 Arc::make_mut(&mut self.image.fenced_replicas).remove(&partition.group);
             }
         }

@@ -62,6 +62,12 @@ pub(crate) const CRONS: u8 = 25;
 pub(crate) const CONSUMER_PROTOCOL_MEMBERS: u8 = 26;
 /// Envelope kind of a snapshot section with reported log start offsets.
 pub(crate) const LOG_STARTS: u8 = 27;
+/// Envelope kind of a snapshot section with the unclean recoveries of partitions.
+pub(crate) const RECOVERIES: u8 = 28;
+/// Envelope kind of a snapshot section with reinstated replicas.
+pub(crate) const REINSTATED_REPLICAS: u8 = 29;
+/// Envelope kind of a snapshot section with the offset gaps of partitions.
+pub(crate) const OFFSET_GAPS: u8 = 30;
 
 /// Encodes `value` in an envelope of the given kind.
 ///

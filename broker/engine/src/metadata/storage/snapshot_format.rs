@@ -144,6 +144,9 @@ impl AppliedMetadataState {
         }
         codec::append_list(codec::CRONS, image.crons.values(), &mut bytes)?;
         codec::append_list(codec::LOG_STARTS, &image.reported_log_starts, &mut bytes)?;
+        codec::append_list(codec::RECOVERIES, &image.recoveries, &mut bytes)?;
+        codec::append_list(codec::REINSTATED_REPLICAS, &image.reinstated_replicas, &mut bytes)?;
+        codec::append_list(codec::OFFSET_GAPS, &image.offset_gaps, &mut bytes)?;
         if self.terms != TermHistory::default() {
             codec::append(codec::TERM_HISTORY, &self.terms, &mut bytes)?;
         }
@@ -296,6 +299,9 @@ impl SnapshotDecoder {
                     .extend(crons.into_iter().map(|cron| (cron.name.clone(), cron)));
             }
             codec::LOG_STARTS => image.reported_log_starts.extend(part.decode::<Vec<_>>()?),
+            codec::RECOVERIES => image.recoveries.extend(part.decode::<Vec<_>>()?),
+            codec::REINSTATED_REPLICAS => image.reinstated_replicas.extend(part.decode::<Vec<_>>()?),
+            codec::OFFSET_GAPS => image.offset_gaps.extend(part.decode::<Vec<_>>()?),
             codec::REMOTE_STORAGE => image.remote_storage = Arc::new(part.decode()?),
             codec::INDEXED_NAMES => image.indexed_names = Arc::new(part.decode()?),
             codec::TERM_HISTORY => self.terms = part.decode()?,

@@ -57,9 +57,10 @@ pub(super) fn apply_command(
     location: Option<&EntryLocation>,
 ) -> Result<EntryApplyReply, ApplyError> {
     let append =
-        |inner: &mut AppliedReplicaState, time_ms, batches, checksums: &[Option<ContentChecksum>]| {
+        |inner: &mut AppliedReplicaState, time_ms, batches, checksums: &[Option<_>], bounds_conflicts| {
             apply_batches(inner, batches, body.len(), location, |inner, index, batch, copy| {
-                apply_batch(inner, batch, checksums.get(index).copied().flatten(), epoch, time_ms, copy)
+                let checksum = checksums.get(index).copied().flatten();
+                apply_batch(inner, batch, checksum, bounds_conflicts, epoch, time_ms, copy)
             })
         };
     match Command::decode(body)? {
@@ -67,10 +68,10 @@ pub(super) fn apply_command(
             if let Some(before_ms) = expiry_cutoff(idle_policy, index, time_ms) {
                 inner.log.producers_mut().expire(before_ms);
             }
-            append(inner, time_ms, batches, &[])
+            append(inner, time_ms, batches, &[], false)
         }
-        Command::AppendWithChecksums { time_ms, checksums, batches } => {
-            append(inner, time_ms, batches, &checksums)
+        Command::AppendWithChecksums { time_ms, bounds_conflicts, checksums, batches } => {
+            append(inner, time_ms, batches, &checksums, bounds_conflicts)
         }
         Command::AppendAt { time_ms, offset, batches } => {
             // If an earlier attempt applied a part of this entry, `end` is still the offset before the entry.
@@ -80,7 +81,7 @@ pub(super) fn apply_command(
                     outcomes: vec![BatchOutcome::LogEndMismatch { end }; batches.len()],
                 });
             }
-            append(inner, time_ms, batches, &[])
+            append(inner, time_ms, batches, &[], false)
         }
         Command::Copy { time_ms, generation, offset, log_start, has_sdk_kinds, batches } => {
             if let Some(rejection) = check_copy(inner, generation, offset) {
@@ -307,6 +308,7 @@ fn apply_batch(
     inner: &mut AppliedReplicaState,
     batch: Bytes,
     checksum: Option<ContentChecksum>,
+    bounds_conflicts: bool,
     epoch: LeaderEpoch,
     time_ms: i64,
     copy: Option<&WalBatchLocation>,
@@ -324,7 +326,9 @@ fn apply_batch(
     }
     let unchecked =
         mutant::is_active(Mutant::DuplicatesAfterFailover) && inner.log.epochs().latest() != Some(epoch);
-    let mut restarts_sequence = false;
+    let tracked_send = checksum
+        .filter(|checksum| bounds_conflicts && header.is_transactional() && checksum.tolerates_conflicts());
+    let (mut restarts_sequence, mut has_conflict) = (false, false);
     if let Some(stamp) = &stamp
         && !unchecked
         && let Some(outcome) = inner.check_producer(stamp, checksum, header.is_transactional())
@@ -339,10 +343,20 @@ fn apply_batch(
         } else if is_tolerated || outcome == BatchOutcome::SequenceConflict {
             inner.sequence_conflicts += u64::from(!inner.log.producers().has_conflict(stamp.id));
             inner.log.producers_mut().record_conflict(stamp.id);
+            has_conflict = true;
         }
         if !is_tolerated {
+            if let (Some(checksum), BatchOutcome::Duplicate { .. }) = (tracked_send, outcome) {
+                inner.transactions.sends.record(&header, checksum, time_ms);
+            }
             return Ok(outcome);
         }
+    }
+    if tracked_send
+        .is_some_and(|checksum| inner.transactions.sends.is_late_copy(&header, checksum, !restarts_sequence))
+    {
+        // A new send with explicit timestamps looks the same, and would be lost if it were acknowledged as a duplicate.
+        return Ok(BatchOutcome::SequenceConflict);
     }
     let end = inner.log.next_offset();
     let appended = match mutant::is_active_once(Mutant::ReplicaDiverges, 50) {
@@ -352,11 +366,17 @@ fn apply_batch(
     assert_eq!(appended.base_offset, end, "offsets must be contiguous");
     let offsets = header.next_offset().0 - header.base_offset;
     assert_eq!(appended.next_offset, Offset(end.0 + offsets), "each record must get exactly one offset");
+    inner.record_if_gap(&header, end);
     if let Some(stamp) = &stamp {
         inner.log.producers_mut().record(stamp, checksum, appended.base_offset, time_ms);
         if restarts_sequence {
             inner.sequence_conflicts += 1;
             inner.log.producers_mut().restart_sequence(stamp.id);
+        } else if has_conflict && bounds_conflicts {
+            inner.log.producers_mut().resolve_conflict(stamp);
+        }
+        if let Some(checksum) = tracked_send {
+            inner.transactions.sends.record(&header, checksum, time_ms);
         }
         if header.is_transactional() {
             inner.transactions.record_batch(stamp.id, appended.base_offset);
@@ -392,6 +412,7 @@ fn apply_copied_batch(
         return Ok(BatchOutcome::LogEndMismatch { end });
     }
     inner.log.append_parsed(header, batch, epoch, time_ms, copy)?;
+    inner.record_if_gap(&header, end);
     if let Some(stamp) = header.producer()
         && stamp.id.0 >= ProducerStamp::FIRST_KEY_ID
         && stamp.epoch != ProducerStamp::INTERNAL_KEY_EPOCH

@@ -17,6 +17,8 @@ use tokio::time::Instant;
 use wire::ids::{Offset, RaftGroupId, ReplicaId};
 use wire::record::{BatchHeader, ProducerStamp};
 
+use super::offset_gap::UnreportedGaps;
+use crate::metadata::offset_gaps::OffsetGaps;
 use crate::metadata::{Metadata, feature_level};
 use crate::partition::fetch::high_watermark::OffsetWatermark;
 use crate::partition::mirror::write_mode::WriteModeState;
@@ -58,6 +60,8 @@ pub(crate) struct AppliedReplicaState {
     pub transactions: PartitionTransactions,
     /// The write mode.
     pub write_mode: WriteModeState,
+    /// The gaps that were applied since the replica was opened. Not stored.
+    pub applied_gaps: OffsetGaps,
 }
 
 /// The part of an entry that was applied before disk space or file descriptors ran out. Until the rest is
@@ -237,6 +241,8 @@ pub(crate) struct ReplicaIdentity {
 pub(crate) struct ReplicaLogEnv {
     /// The replica that owns the log.
     pub identity: ReplicaIdentity,
+    /// The data directory.
+    pub root: PathBuf,
     /// Filesystem access.
     pub disk: Arc<dyn Disk>,
     /// Stops the broker after a fatal error.
@@ -249,6 +255,8 @@ pub(crate) struct ReplicaLogEnv {
     pub apply_permits: Arc<tokio::sync::Semaphore>,
     /// Counts the producers that have begun to reuse sequence numbers, in the entries that this broker proposed.
     pub sequence_conflicts: Arc<AtomicU64>,
+    /// Receives the gaps that this replica applies.
+    pub unreported_gaps: Arc<UnreportedGaps>,
     /// Notified when stored records turn out to be corrupt.
     pub corruption_found: Arc<Notify>,
     /// Notified when a segment needs a verification or a repair.

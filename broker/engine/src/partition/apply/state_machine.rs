@@ -156,6 +156,9 @@ impl PartitionStateMachine {
         if is_proposer && conflicts > 0 {
             self.log.env.sequence_conflicts.fetch_add(conflicts, std::sync::atomic::Ordering::Relaxed);
         }
+        if inner.applied_gaps.end() > Some(before) {
+            self.log.env.unreported_gaps.add(&self.log.env.identity, inner.applied_gaps.clone());
+        }
         self.log.add_dirty_bytes(bytes);
         if !mutant::is_active(Mutant::AppliedNotAtomic) || log_id.index.is_multiple_of(2) {
             inner.applied = Some(log_id);

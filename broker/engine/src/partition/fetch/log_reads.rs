@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -424,7 +425,7 @@ impl Replica {
         if mutant::is_active(Mutant::LaggingOutOfRange) {
             return Err(self.out_of_range(offset, readable_end));
         }
-        if self.core().is_leader() {
+        if self.core().is_leader() && !self.core().may_lack_records.load(Ordering::Acquire) {
             self.read_index(Instant::now() + READ_INDEX_TIMEOUT).await?;
             let confirmed_end = self.core().log.high_watermark.get();
             return if offset <= confirmed_end {
@@ -441,8 +442,18 @@ impl Replica {
         .retry_after_ms(RETRY_AFTER_MS))
     }
 
+    /// Returns the log start offset if only a gap lies between `offset` and it. A consumer there has missed nothing, and
+    /// would skip records if it reset its position.
+    fn skip_removed_gap(&self, offset: Offset) -> Offset {
+        let log_start = self.core().log.log_start();
+        if offset >= log_start {
+            return offset;
+        }
+        self.core().metadata.image().offset_gaps(self.topic_partition()).skip(offset).min(log_start)
+    }
+
     fn check_log_start(&self, offset: Offset, readable_end: Offset) -> Result<(), ApiError> {
-        if offset < self.core().log.log_start() {
+        if self.skip_removed_gap(offset) < self.core().log.log_start() {
             return Err(self.out_of_range(offset, readable_end));
         }
         Ok(())
@@ -468,7 +479,7 @@ impl Replica {
         if from >= upto {
             return Ok(BatchesOrDownload::default());
         }
-        let (reader, mut position) = (self.core().log.reader(), from);
+        let (reader, mut position) = (self.core().log.reader(), self.skip_removed_gap(from));
         while position < upto {
             let read = match reader.read(position, upto, max_bytes, true) {
                 Ok(ReadOutcome::Data(batches)) => Ok(batches),

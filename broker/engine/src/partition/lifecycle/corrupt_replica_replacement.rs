@@ -16,7 +16,7 @@ use wire::ids::{RaftGroupId, ReplicaId};
 
 use super::retired_replica_cleanup::retire;
 use crate::metadata::command::Command;
-use crate::metadata::image::{DesiredLocalReplica, MetadataImage, Partition};
+use crate::metadata::image::{DesiredLocalReplica, MetadataImage, Partition, Replica as AssignedReplica};
 use crate::partition::manager_context::{PartitionManagerContext, RetiredReplica};
 use crate::partition::replica::Replica;
 use crate::partition::replication::leader_transfer;
@@ -68,7 +68,7 @@ pub(crate) async fn replace_unopened(
     reason: &str,
 ) {
     let (partition, id) = (&local.partition, local.replica.id);
-    if partition.replicas.len() == 1 {
+    if partition.replicas.len() == 1 && !shared.may_have_removed(partition.group, id) {
         let detail = "this is the only replica, so its files are left unchanged; restore them from a backup";
         let remedy = shared.metadata.image().lost_partition_remedy(partition.group);
         shared.record_failure(partition.group, &format!("{reason}; {detail} or {remedy}"));
@@ -125,7 +125,7 @@ pub(crate) fn can_retire(shared: &PartitionManagerContext, older: &DesiredLocalR
 pub(crate) async fn step_down_and_retire(shared: &PartitionManagerContext, replica: &Replica) {
     // A returning disk opens its replicas from its old image. A sole voter then leads, and would never find a successor.
     let is_lost =
-        shared.metadata.image().broker(shared.broker).is_some_and(|broker| replica.id() < broker.lost_below);
+        shared.metadata.image().is_lost(AssignedReplica { id: replica.id(), broker: shared.broker });
     if replica.is_leader() && !is_lost {
         leader_transfer::step_down(shared, replica).await;
         if replica.is_leader() {
@@ -136,7 +136,8 @@ pub(crate) async fn step_down_and_retire(shared: &PartitionManagerContext, repli
     report_unfit(shared, group, id, &replica.core().log.corruption.reason().unwrap_or_default());
     shared.close(replica).await;
     if let Err(error) =
-        retire(shared, RetiredReplica { topic: replica.core().topic, group, replica: id }).await
+        retire(shared, RetiredReplica { topic: replica.core().topic, group, replica: id, was_open: true })
+            .await
     {
         tracing::warn!(raft_group = %group, error = %error, "failed to delete corrupt replica from the WAL");
         return;

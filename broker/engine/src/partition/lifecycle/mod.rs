@@ -1,11 +1,12 @@
 //! Opening, replacing and removing replicas to match the metadata image.
 
 pub(crate) mod corrupt_replica_replacement;
+pub(crate) mod gap_report;
 mod group_initialization;
 pub(crate) mod initial_offset;
-pub(crate) mod lost_offset_reset;
 pub(crate) mod open_replica;
 pub(crate) mod reconcile;
 mod replica_quarantine;
 pub(crate) mod retired_replica_cleanup;
 pub(crate) mod unclean_recovery;
+pub(crate) mod unclean_start;

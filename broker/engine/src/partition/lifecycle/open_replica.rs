@@ -17,8 +17,8 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use wire::ids::{Offset, ReplicaId, TopicId};
 
-use super::corrupt_replica_replacement;
 use super::retired_replica_cleanup::retire;
+use super::{corrupt_replica_replacement, unclean_start};
 use crate::metadata::image::DesiredLocalReplica;
 use crate::partition::apply::replica_log::{AppliedReplicaState, ReplicaIdentity, ReplicaLog, ReplicaLogEnv};
 use crate::partition::apply::state_machine::PartitionStateMachine;
@@ -119,6 +119,7 @@ pub(crate) async fn open(
         cold_reads: RollingMinuteCounters::default(),
         deleted: AtomicBool::new(local.topic.deleted_ms.is_some()),
         restoring: AtomicBool::new(local.topic.is_restoring()),
+        may_lack_records: AtomicBool::new(shared.unclean_start.may_lack_records(group)),
         leader_since: Mutex::new(None),
         stop,
     });
@@ -144,12 +145,14 @@ async fn open_intact_log(
                 replica: id,
                 dir: data_dir_layout::group_dir(&shared.root, group.0, id.0),
             },
+            root: shared.root.clone(),
             disk: shared.env.disk.clone(),
             fatal: shared.env.fatal.clone(),
             metadata: shared.metadata.clone(),
             dirty: shared.dirty.clone(),
             apply_permits: shared.apply_permits.clone(),
             sequence_conflicts: shared.sequence_conflicts.clone(),
+            unreported_gaps: shared.unreported_gaps.clone(),
             corruption_found: shared.corruption_found.clone(),
             repair_requested: shared.scrub.repair_requested.clone(),
             compaction_requested: shared.compaction_requested.clone(),
@@ -183,9 +186,19 @@ pub(super) async fn save_partition_name(shared: &PartitionManagerContext, local:
 fn start_tasks(shared: &Arc<PartitionManagerContext>, core: Arc<SharedReplicaState>) -> Arc<Replica> {
     let (queue, receiver) = ProduceQueue::new(shared.produce_budget.clone(), shared.wal.budget().clone());
     let stop = core.stop.clone();
-    shared.tasks.spawn("proposer", Proposer::new(core.clone(), receiver).run(stop.clone()));
-    shared.tasks.spawn("leadership", watch_leadership(shared.clone(), core.clone(), stop));
-    Arc::new(Replica::new(core, queue))
+    let (proposer, replica) =
+        (Proposer::new(core.clone(), receiver), Arc::new(Replica::new(core.clone(), queue)));
+    let unverified =
+        shared.unclean_start.may_lack_records(core.group_id()).then(|| (shared.clone(), replica.clone()));
+    shared.tasks.spawn("proposer", async move {
+        if let Some((shared, replica)) = unverified {
+            stop.run_until_cancelled(Box::pin(unclean_start::follow_or_skip_offsets(&shared, &replica)))
+                .await;
+        }
+        proposer.run(stop).await;
+    });
+    shared.tasks.spawn("leadership", watch_leadership(shared.clone(), core.clone(), core.stop.clone()));
+    replica
 }
 
 /// Notifies the leader report task when this replica gains or loses leadership.
@@ -251,8 +264,11 @@ async fn recover_mark(
             // The corrupt replica never runs again. Its files are kept until the image permits their removal.
             let replica = ReplicaId(recovered.replica);
             corrupt_replica_replacement::report_unfit(shared, group, replica, "replaced by a new replica");
-            let removed =
-                retire(shared, RetiredReplica { topic: TopicId(recovered.topic), group, replica }).await;
+            let removed = retire(
+                shared,
+                RetiredReplica { topic: TopicId(recovered.topic), group, replica, was_open: false },
+            )
+            .await;
             removed.map_err(|error| ReplicaOpenError::Failed(error.to_string()))?;
             Ok(None)
         }
@@ -265,6 +281,9 @@ async fn recover_mark(
             match (has_files, verify_new_replica(shared, local).await) {
                 (true, Ok(())) => Err(ReplicaOpenError::Corrupt(reason.to_owned())),
                 (true, Err(error)) => Err(ReplicaOpenError::Failed(format!("{reason}; {error}"))),
+                (false, Ok(())) if shared.may_have_removed(group, id) => Err(ReplicaOpenError::Corrupt(
+                    "the recovered metadata lists a replica that this broker does not have".to_owned(),
+                )),
                 (false, verified) => verified.map(|()| None),
             }
         }
@@ -374,6 +393,7 @@ fn open_log(
             .map_or_else(StoredMembership::default, |manifest| manifest.membership.clone()),
         unflushed: None,
         partial: None,
+        applied_gaps: Default::default(),
         ack_states: manifest.as_ref().map(|manifest| manifest.ack_states.clone()).unwrap_or_default(),
         compaction: manifest.as_ref().map(|manifest| manifest.compaction).unwrap_or_default(),
         compaction_stats: CompactionStats::default(),

@@ -29,7 +29,7 @@ use wire::ids::{RaftGroupId, ReplicaId, TopicId};
 
 use super::{
     corrupt_replica_replacement, group_initialization, open_replica, retired_replica_cleanup,
-    unclean_recovery,
+    unclean_recovery, unclean_start,
 };
 use crate::metadata::image::{DesiredLocalReplica, MetadataImage};
 use crate::partition::manager_context::{PartitionManagerContext, RetiredReplica};
@@ -76,6 +76,10 @@ pub(crate) async fn run(shared: Arc<PartitionManagerContext>, stop: Cancellation
         let image = images.borrow_and_update().clone();
         let mut next = Instant::now() + RETRY_INTERVAL;
         if image.is_formed() && shared.metadata.has_own_incarnation(&image) {
+            if reconciler.image.is_none() {
+                unclean_start::read_marker(&shared, &image).await;
+            }
+            unclean_start::update_marker(&shared, &image).await;
             reconciler.reconcile_next_batch(&shared, image).await;
             if reconciler.backlog.is_empty() {
                 shared.mark_ready();
@@ -161,7 +165,9 @@ impl ReplicaReconcilerState {
         image: &MetadataImage,
     ) -> bool {
         let lost_below = |image: &MetadataImage| image.broker(shared.broker).map(|broker| broker.lost_below);
-        Instant::now() < self.next_full_pass && lost_below(previous) == lost_below(image)
+        Instant::now() < self.next_full_pass
+            && lost_below(previous) == lost_below(image)
+            && !image.predates_recovery(previous.next_replica)
     }
 }
 
@@ -183,8 +189,11 @@ async fn reconcile_groups(
     for replica in groups.iter().filter_map(|group| shared.replicas.get_by_group(*group)) {
         corrupt_replica_replacement::replace_if_corrupt(shared, image, &replica).await;
     }
-    let desired = desired_replicas(shared, image, &groups);
+    let mut desired = desired_replicas(shared, image, &groups);
     for group in &groups {
+        if unclean_recovery::keep_returned_replica(shared, image, *group).await {
+            desired.remove(group);
+        }
         remove_obsolete(shared, image, *group, desired.get(group)).await;
         if !desired.contains_key(group) && shared.replicas.get_by_group(*group).is_none() {
             // No successful open will follow and clear the failure of a purged or reassigned replica.
@@ -289,7 +298,7 @@ async fn reconcile_replica(shared: &Arc<PartitionManagerContext>, local: Desired
         None => open_replica(shared, &local).await,
     }
     if let Some(replica) = shared.replicas.get_by_group(group)
-        && (unclean_recovery::force_single_voter(shared, &replica, &local).await
+        && (unclean_recovery::force_single_voter(shared, &replica).await
             || group_initialization::take_over_initialization(shared, &replica, &local).await)
     {
         open_replica(shared, &local).await;
@@ -301,7 +310,14 @@ async fn reconcile_replica(shared: &Arc<PartitionManagerContext>, local: Desired
 
 async fn open_replica(shared: &Arc<PartitionManagerContext>, local: &DesiredLocalReplica) {
     let group = local.partition.group;
-    match open_replica::open(shared, local).await {
+    let mut opened = open_replica::open(shared, local).await;
+    // A sole voter leads at once, so clients must not find it before its recovery.
+    if let Ok(replica) = &opened
+        && unclean_recovery::force_single_voter(shared, replica).await
+    {
+        opened = Box::pin(open_replica::open(shared, local)).await;
+    }
+    match opened {
         Ok(replica) => {
             let files = replica.core().log.files.clone().try_lock_owned();
             locked(&shared.failures).remove(&group);
@@ -337,7 +353,8 @@ async fn remove_obsolete(
                 corrupt_replica_replacement::report_unfit(shared, group, replica.id(), &reason);
             }
             shared.close(&replica).await;
-            delete_replica(shared, RetiredReplica { topic, group, replica: replica.id() }).await;
+            delete_replica(shared, RetiredReplica { topic, group, replica: replica.id(), was_open: true })
+                .await;
         } else if desired.is_some() {
             corrupt_replica_replacement::step_down_and_retire(shared, &replica).await;
         }
@@ -348,7 +365,7 @@ async fn remove_obsolete(
         && image.may_remove(topic, group, replica)
         && shared.replicas.get_by_group(group).is_none()
     {
-        delete_replica(shared, RetiredReplica { topic, group, replica }).await;
+        delete_replica(shared, RetiredReplica { topic, group, replica, was_open: false }).await;
     }
 }
 

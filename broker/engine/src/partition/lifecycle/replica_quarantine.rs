@@ -8,21 +8,25 @@ use openraft::RaftLogReader as _;
 use raft_store::{Payload, data_dir_layout};
 
 use crate::metadata::feature_level;
-use crate::metadata::image::MetadataImage;
+use crate::metadata::image::{MetadataImage, Replica};
 use crate::partition::apply::command::Command;
 use crate::partition::manager_context::{PartitionManagerContext, RetiredReplica};
 use crate::raft::TypeConfig;
 
-/// Returns true if the cluster went on without the replica: an unclean recovery fenced it, or its disk was replaced
-/// and has returned.
+/// Returns true if the cluster went on without the replica: an unclean recovery fenced it, its disk was replaced
+/// and has returned, or the recovered metadata may never have listed it.
 pub(super) fn needs_quarantine(
     shared: &PartitionManagerContext,
     image: &MetadataImage,
     retired: RetiredReplica,
 ) -> bool {
-    let is_lost = image.broker(shared.broker).is_some_and(|broker| retired.replica < broker.lost_below);
-    (is_lost || image.fenced_replicas(retired.group).contains(retired.replica))
-        && !image.purged.contains_key(&retired.topic)
+    let may_be_unknown = image.predates_recovery(retired.replica)
+        && !retired.was_open
+        && !(mutant::is_active(mutant::Mutant::OrphanDeleted) && image.group(retired.group).is_none())
+        && !mutant::is_active(mutant::Mutant::UnknownReplicaDeleted);
+    let is_excluded = image.is_lost(Replica { id: retired.replica, broker: shared.broker })
+        || image.fenced_replicas(retired.group).contains(retired.replica);
+    may_be_unknown || is_excluded && !image.purged.contains_key(&retired.topic)
 }
 
 /// Durably copies the batches after the last flush from the WAL to the directory of a replica that needs the

@@ -42,6 +42,7 @@ pub(crate) async fn retire(shared: &PartitionManagerContext, retired: RetiredRep
              stay on disk");
     }
     shared.groups.delete(retired.group, retired.replica).await.map_err(io::Error::other)?;
+    shared.unclean_start.resolve(retired.group);
     locked(&shared.recovered).remove(&retired.group.0);
     locked(&shared.retired).push(retired);
     Ok(())
@@ -152,6 +153,7 @@ fn read_markers(disk: &dyn Disk, root: &Path) -> Result<Vec<RetiredReplica>, Dis
                 topic: TopicId(topic),
                 group: RaftGroupId(group),
                 replica: ReplicaId(replica),
+                was_open: false,
             }));
         }
     }

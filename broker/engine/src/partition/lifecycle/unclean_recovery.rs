@@ -2,7 +2,7 @@
 //! surviving replica its only voter.
 //!
 //! The metadata image lists the fenced replicas. While the survivor's Raft group still has a fenced member,
-//! the survivor is closed, a membership entry that makes it the only member is appended to its log, and it is
+//! the survivor is closed, its log gets the gap (I6) and a membership entry that makes it the only member, and it is
 //! reopened. The decision depends only on durable state, so after a crash at any point the next start repeats
 //! the procedure.
 
@@ -10,12 +10,15 @@ use std::sync::Arc;
 
 use disk::locked;
 use partition_log::PeerSegmentInstaller;
-use raft_store::{GroupReplicaId, LogPosition, ReplicaHostBroker};
-use wire::ids::ReplicaId;
+use raft_store::{EntryData, GroupReplicaId, LogPosition, ReplicaHostBroker};
+use wire::ids::{RaftGroupId, ReplicaId};
 
-use super::lost_offset_reset;
-use crate::metadata::image::DesiredLocalReplica;
+use crate::metadata::image::{MetadataImage, Partition, Replica as AssignedReplica, Topic};
+use crate::metadata::offset_gaps::DEFAULT_GAP;
+use crate::partition::apply::command::Command;
+use crate::partition::apply::offset_gap::encode_gap;
 use crate::partition::manager_context::PartitionManagerContext;
+use crate::partition::mirror::write_mode::WriteMode;
 use crate::partition::replica::Replica;
 use crate::partition::storage::flush;
 use crate::partition::storage::flush::FlushScope;
@@ -26,25 +29,65 @@ use crate::runtime::format_error_chain;
 pub(crate) async fn force_single_voter(
     shared: &Arc<PartitionManagerContext>,
     replica: &Arc<Replica>,
-    local: &DesiredLocalReplica,
 ) -> bool {
-    if local.fenced_replicas.except != replica.id() || !needs_unclean_recovery(replica, local).await {
+    let (group, id, image) = (replica.group(), replica.id(), shared.metadata.image());
+    let Some((topic, partition)) = image.group(group) else { return false };
+    if image.fenced_replicas(group).except != id || !needs_unclean_recovery(replica, &image, partition).await
+    {
         return false;
     }
-    let (group, id) = (replica.group(), replica.id());
     tracing::warn!(partition = %replica.name(), "unclean recovery: the other replicas are excluded, making this replica the only voter");
     let Some(applied) = close_for_reopen(shared, replica).await else { return false };
-    let last_known = LogPosition { term: u64::from(local.partition.leader_epoch.0), index: applied };
+    let last_known = LogPosition { term: u64::from(partition.leader_epoch.0), index: applied };
     let group_replica = GroupReplicaId { group: group.0, replica: id.0 };
     let broker = ReplicaHostBroker { broker: shared.broker.0 };
-    if let Err(error) = shared.wal.force_single_voter(group_replica, broker, last_known, None).await {
+    let commands = gap_commands(replica, &image, topic);
+    if let Err(error) = shared.wal.force_single_voter(group_replica, broker, last_known, commands).await {
         // The replica reopens unchanged, and the recovery is retried later.
         shared.record_failure(
             group,
             &format!("unclean recovery failed, will retry: {}", format_error_chain(&error)),
         );
     } else {
-        lost_offset_reset::after_unclean_recovery(shared, replica.topic_partition());
+        shared.unclean_start.resolve(group);
+    }
+    true
+}
+
+fn gap_commands(replica: &Replica, image: &MetadataImage, topic: &Topic) -> Vec<EntryData> {
+    // Below its feature level, a recovery cannot store its gap.
+    let gap = image.recoveries.get(&replica.group()).map_or(DEFAULT_GAP, |recovery| recovery.gap);
+    if gap == 0 || !image.allows_gaps(topic) || mutant::is_active(mutant::Mutant::RecoveryWithoutGap) {
+        return Vec::new();
+    }
+    let time_ms = replica.core().now_ms();
+    // A survivor that has missed a mirror's failover would reject the gap.
+    let make_writable = image.mirrors.topic(topic.id).map(|state| {
+        Command::SetWriteMode { time_ms, mode: WriteMode::Writable, generation: state.generation }.encode()
+    });
+    make_writable.map(EntryData::new).into_iter().chain([encode_gap(time_ms, gap)]).collect()
+}
+
+/// Returns true if this broker has a replica whose disk has returned, and from which a recovery can continue. It must
+/// neither run (I4) nor give way to its empty replacement until then.
+pub(super) async fn keep_returned_replica(
+    shared: &Arc<PartitionManagerContext>,
+    image: &MetadataImage,
+    group: RaftGroupId,
+) -> bool {
+    let Some((_, partition)) = image.group(group) else { return false };
+    let is_returned = |voter: &AssignedReplica| {
+        voter.broker == shared.broker
+            && image.can_reinstate(partition, *voter)
+            && locked(&shared.recovered).get(&group.0).is_some_and(|found| {
+                found.replica == voter.id.0 && !found.corrupt && found.last.is_some_and(|last| last.index > 0)
+            })
+    };
+    if !partition.replicas.iter().any(is_returned) {
+        return false;
+    }
+    if let Some(replica) = shared.replicas.get_by_group(group) {
+        close_for_reopen(shared, &replica).await;
     }
     true
 }
@@ -75,13 +118,21 @@ pub(super) async fn close_for_reopen(
     matches!(pending, Ok(None)).then_some(applied)
 }
 
-/// Returns true if the group has a fenced member, or had a leader but has no known membership.
-async fn needs_unclean_recovery(replica: &Replica, local: &DesiredLocalReplica) -> bool {
+/// Returns true if the survivor's membership is from before the recovery.
+async fn needs_unclean_recovery(replica: &Replica, image: &MetadataImage, partition: &Partition) -> bool {
     let Some(members) = effective_members(replica).await else { return false };
-    // If the partition never had a leader, only this replica can initialize its group. See
-    // `group_initialization::initialize_group`.
-    let is_unknown = members.is_empty() && local.partition.leader_epoch.0 > 0;
-    is_unknown || members.into_iter().any(|member| local.fenced_replicas.contains(member))
+    if members.iter().any(|member| image.fenced_replicas(partition.group).contains(*member)) {
+        return true;
+    }
+    let Some(recovery) = image.recoveries.get(&partition.group) else {
+        // If the partition never had a leader, only this replica can initialize its group. See
+        // `group_initialization::initialize_group`.
+        return members.is_empty() && partition.leader_epoch.0 > 0;
+    };
+    let term = replica.core().group.with_raft_state(|state| {
+        state.membership_state.effective().log_id().as_ref().map_or(0, |entry| entry.leader_id.term)
+    });
+    term.await.is_ok_and(|term| term <= u64::from(recovery.previous_epoch.0))
 }
 
 /// Returns the effective membership. Reads the Raft state because the metrics are still empty right after a

@@ -29,6 +29,7 @@ use super::segment_range_request::{NO_SEGMENT, SegmentRangeRequest};
 use super::snapshot_install;
 use crate::partition::apply::replica_log::ReplicaLog;
 use crate::partition::storage::manifest::ReplicaStateManifest;
+use crate::partition::storage::segment_quarantine::quarantine_before_snapshot;
 use crate::partition::storage::wait_for_disk_space::DiskResourceWaiter;
 use crate::raft::{
     MAX_RANGE_BYTES, OfferedSnapshot, SnapshotExchange, SnapshotMeta, SnapshotRangeFetcher, TypeErasedValue,
@@ -136,7 +137,7 @@ impl SnapshotExchange for ReplicaSnapshotTransfer {
         let reused_segments = self.reused_segments.clone();
         async move {
             log.ensure_no_fatal_error()?;
-            let manifest = manifests.receive(offer, &download.fetcher).await?;
+            let manifest = Arc::new(manifests.receive(offer, &download.fetcher).await?);
             // Waits for an earlier installation that may be waiting for disk space: its files must not be
             // overwritten.
             drop(log.files.lock().await);
@@ -150,9 +151,13 @@ impl SnapshotExchange for ReplicaSnapshotTransfer {
             if manifest.last_applied > log.lock().applied {
                 let pins = snapshot_install::pin_reused_segments(&log, &manifest);
                 *locked(&reused_segments) = pins;
+                let (io, task_log, offered) = (download.io.clone(), log.clone(), manifest.clone());
                 download.run(from, &manifest).await?;
+                io.run(move || quarantine_before_snapshot(&task_log, &offered))
+                    .await
+                    .map_err(io::Error::other)?;
             }
-            Ok(TypeErasedValue::new(Arc::new(manifest)))
+            Ok(TypeErasedValue::new(manifest))
         }
         .boxed()
     }

@@ -9,8 +9,7 @@
 use std::ops::Range;
 
 use key_index::KeyIndexError;
-use partition_log::{LogError, PartitionName, SegmentInfo, SegmentRebuild};
-use raft_store::data_dir_layout::{group_dir, quarantine_dir};
+use partition_log::{LogError, SegmentInfo, SegmentRebuild};
 use wire::ids::Offset;
 use wire::record::marker;
 
@@ -19,6 +18,7 @@ use super::pass::ScrubError;
 use super::report::{FindingState, OffsetSpan, ScrubFinding};
 use super::scrubber::{ReplicaScrubber, relative_path};
 use crate::partition::storage::flush::{FlushScope, flush_replicas};
+use crate::partition::storage::segment_quarantine::quarantine_original;
 
 /// Part of the reason of a finding whose offsets are intact only in a file that may be outdated.
 pub(super) const UNCONFIRMED_REASON: &str =
@@ -275,24 +275,14 @@ impl ReplicaScrubber<'_> {
         rebuild: SegmentRebuild,
         changes_records: bool,
     ) -> Result<Option<String>, ScrubError> {
-        let (group, replica, original) =
-            (self.log.group(), self.log.env.identity.replica, rebuild.original());
-        let entry = quarantine_dir(&self.shared.root)
-            .join(format!("segment-{replica}-{}-{:08x}", original.base, original.crc));
-        let dir = group_dir(&entry, group.0, replica.0);
-        let is_quarantined = self
+        let group = self.log.group();
+        let entry = self
             .with_files(move |log| {
-                let (disk, replica_dir) = (&*log.env.disk, &log.env.identity.dir);
-                let is_quarantined = changes_records && disk.exists(&original.log_file(replica_dir));
-                if is_quarantined {
-                    disk::create_dir_durably(disk, &dir, 5)?;
-                    PartitionName::load(disk, replica_dir).map(|name| name.save(disk, &dir)).transpose()?;
-                    rebuild.copy_original_to(&dir)?;
-                }
+                let entry = if changes_records { quarantine_original(log, &rebuild)? } else { None };
                 let mut state = log.lock();
                 state.log.install_rebuild(rebuild);
                 state.request_flush();
-                Ok(is_quarantined)
+                Ok(entry)
             })
             .await?;
         let has_key_index =
@@ -301,7 +291,7 @@ impl ReplicaScrubber<'_> {
             index.mark_failed(&KeyIndexError::Corrupt("a repair has changed indexed records"));
         }
         Box::pin(self.persist()).await?;
-        Ok(is_quarantined.then(|| relative_path(self.shared, &entry)))
+        Ok(entry.map(|entry| relative_path(self.shared, &entry)))
     }
 
     /// Stores the state that references the new segment, and deletes the old files. A replica that is not open yet

@@ -12,5 +12,6 @@ pub(crate) mod page_cache_limiter;
 pub(crate) mod remote_segments;
 pub(crate) mod retention;
 pub(crate) mod schedule_compaction;
+pub(crate) mod segment_quarantine;
 pub(crate) mod state_file;
 pub(crate) mod wait_for_disk_space;

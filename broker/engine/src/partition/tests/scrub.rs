@@ -60,6 +60,21 @@ impl Cluster {
         cluster
     }
 
+    /// The others skip the offsets 40 to 49. The third broker was a follower, so it has missed no entry.
+    async fn with_records_that_only_a_stopped_broker_has() -> Self {
+        let mut cluster = Self::start().await;
+        while wait_for_leader(&cluster.brokers).await.groups.peers().local_hello().broker_id.0 == 3 {
+            cluster.brokers[2].partitions.transfer_leaderships(super::harness::test_deadline()).await;
+            tokio::task::yield_now().await;
+        }
+        cluster.produce(120).await;
+        cluster.brokers.pop().unwrap().kill().await;
+        (0..2).for_each(|broker| cluster.corrupt(broker, 40));
+        cluster.scrub_with(0, ScrubOptions { force: true, ..skip(40, 49) }).await;
+        cluster.scrub(1).await;
+        cluster
+    }
+
     async fn produce(&self, first: u32) {
         produce_to_leader(&Vec::from_iter(&self.brokers), batch(first.into(), 10, Some((7, first)))).await;
         self.wait_until_open(u64::from(first) + 10).await;
@@ -310,14 +325,22 @@ async fn lost_offsets_stay_reported_until_an_operator_skips_them() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn majority_does_not_overwrite_records_that_it_has_skipped() {
-    let mut cluster = Cluster::start().await;
-    cluster.brokers.pop().unwrap().kill().await;
-    (0..2).for_each(|broker| cluster.corrupt(broker, 40));
-    cluster.scrub_with(0, ScrubOptions { force: true, ..skip(40, 49) }).await;
-    cluster.scrub(1).await;
+async fn snapshot_does_not_delete_records_that_the_majority_has_skipped() {
+    let mut cluster = Cluster::with_records_that_only_a_stopped_broker_has().await;
+    cluster.produce(130).await;
+    super::snapshot_faults::purge_raft_logs(&cluster.brokers, Offset(0)..Offset(140)).await;
     cluster.brokers.push(start(&cluster.specs[2]).await);
-    cluster.produce(120).await;
+    cluster.wait_until_open(140).await;
+    let entries = cluster.disks[2].list(&data_dir_layout::quarantine_dir(&cluster.specs[2].root)).unwrap();
+    assert!(matches!(&entries[..], [only] if only.name.contains("-30-")), "{entries:?}");
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn majority_does_not_overwrite_records_that_it_has_skipped() {
+    let mut cluster = Cluster::with_records_that_only_a_stopped_broker_has().await;
+    cluster.brokers.push(start(&cluster.specs[2]).await);
+    cluster.produce(130).await;
     cluster.corrupt(2, 50);
     assert_eq!(cluster.scrub(2).await, [one(Diverged, "40-49"), one(Repaired, "50-59")].concat());
     let trusting = ScrubOptions { trusted_broker: Some(3), ..ScrubOptions::default() };
@@ -330,7 +353,7 @@ async fn majority_does_not_overwrite_records_that_it_has_skipped() {
     for broker in 0..2 {
         cluster.scrub_with(broker, trusting.clone()).await;
     }
-    cluster.assert_healed(expected_values(0..130)).await;
+    cluster.assert_healed(expected_values(0..140)).await;
     cluster.stop().await;
 }
 

@@ -86,7 +86,7 @@ impl ClusterWithLaggingBroker {
 }
 
 /// Waits until the brokers have the records at `offsets`, and no longer have them as Raft entries.
-async fn purge_raft_logs(brokers: &[TestBroker], offsets: std::ops::Range<Offset>) {
+pub(super) async fn purge_raft_logs(brokers: &[TestBroker], offsets: std::ops::Range<Offset>) {
     for broker in brokers {
         let replica = broker.replica().unwrap();
         let log = &replica.core().log;

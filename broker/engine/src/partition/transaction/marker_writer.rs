@@ -116,7 +116,7 @@ async fn abort_orphaned(
     image: &MetadataImage,
     markers: &mut MarkersByGroup,
 ) {
-    if image.transactions.is_empty() {
+    if image.transactions.is_empty() && !image.is_recovered() {
         return;
     }
     let mut orphaned = Vec::new();

@@ -309,6 +309,13 @@ impl SharedPeerContext {
             .unwrap_or_default()
     }
 
+    /// Returns true if this broker has formed a cluster of its own, although it belongs to another one.
+    pub(crate) fn has_formed_second_cluster(&self) -> bool {
+        let local = self.identity.borrow().clone();
+        self.rejections.is_expected_by_another_cluster(&local)
+            && locked(&self.addresses).from_image.keys().all(|broker| *broker == local.broker_id)
+    }
+
     /// Checks that neither this broker nor the peer runs on an outdated data directory.
     pub(crate) fn validate_directory(
         &self,

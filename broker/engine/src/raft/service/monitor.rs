@@ -43,7 +43,9 @@ impl ServiceMonitor {
             let others = self.peers.other_brokers();
             let withdrawal =
                 self.read_links(&others).and_then(|(graph, report)| self.evaluate_links(graph, report));
-            self.publish_state(&others, withdrawal);
+            let second_cluster =
+                self.peers.has_formed_second_cluster().then_some(WithdrawalCause::SecondCluster);
+            self.publish_state(&others, second_cluster.or(withdrawal));
         }
     }
 

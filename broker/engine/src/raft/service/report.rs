@@ -48,7 +48,7 @@ impl LinkReport {
     pub(crate) fn encode(&self) -> Bytes {
         let cause = match self.withdrawal {
             // The handshake announces a hung disk.
-            None | Some(WithdrawalCause::HungDisk) => 0,
+            None | Some(WithdrawalCause::HungDisk | WithdrawalCause::SecondCluster) => 0,
             Some(WithdrawalCause::NoQuorum) => 1,
             Some(WithdrawalCause::BrokenLink) => 2,
         };

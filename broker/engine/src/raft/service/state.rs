@@ -28,6 +28,8 @@ pub enum WithdrawalCause {
     BrokenLink,
     /// The disk hangs, or has only just recovered.
     HungDisk,
+    /// The broker is alone in its cluster, and another cluster expects a member at its address.
+    SecondCluster,
 }
 
 /// The measurements from which the state of a running broker follows, whether it is this broker or a peer.

@@ -28,6 +28,9 @@ pub(crate) const WINDOW_UNIT: usize = 1 << 10;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const MIN_RECONNECT_BACKOFF: Duration = Duration::from_millis(20);
 const MAX_RECONNECT_BACKOFF: Duration = Duration::from_secs(1);
+/// The limit while a member's host refuses connections. If that broker starts with an empty disk and without seeds, it
+/// waits only briefly for this contact before it forms a cluster of its own.
+const MAX_BACKOFF_WHILE_REFUSED: Duration = Duration::from_millis(100);
 /// A link to a seed address is closed if it is unused for this long.
 const SEED_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The connection is closed after this many heartbeat intervals without a message from the peer. Every third
@@ -232,6 +235,11 @@ impl OutboundPeerLink {
                 // Reconnect immediately. If the connection is refused, the peer process is dead, not just the
                 // connection.
                 continue;
+            }
+            if self.broker().is_some()
+                && matches!(&end, LinkCloseReason::Connect { source, .. } if source.kind() == io::ErrorKind::ConnectionRefused)
+            {
+                backoff = backoff.min(MAX_BACKOFF_WHILE_REFUSED);
             }
             let jitter = peers.env.random.range(0..1 + u64::try_from(backoff.as_millis()).unwrap_or(0) / 4);
             tokio::select! {

@@ -381,10 +381,7 @@ fn failed_replica(image: &MetadataImage, group: RaftGroupId, reason: &str) -> He
 fn foreign_cluster_warning(foreign_peers: &BTreeSet<BrokerId>) -> String {
     let ids: Vec<String> = foreign_peers.iter().map(BrokerId::to_string).collect();
     let ids = ids.join(", ");
-    format!(
-        "this broker's data directory belongs to a different cluster than the brokers that connect to this \
-         broker (broker IDs {ids})"
-    )
+    format!("brokers of a different cluster connect to this broker (broker IDs {ids})")
 }
 
 fn wal_health(parts: &ApiDependencies, recent: LastMinuteCounterDeltas) -> ComponentHealth {

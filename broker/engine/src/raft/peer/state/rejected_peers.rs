@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use uuid::Uuid;
 use wire::ids::BrokerId;
 
-use crate::raft::peer::handshake::Hello;
+use crate::raft::peer::handshake::{Hello, LocalIdentity};
 
 /// Minimum interval between log messages about the same rejection.
 const LOG_INTERVAL: Duration = Duration::from_secs(600);
@@ -28,6 +28,8 @@ pub(super) struct RejectedPeers(Mutex<BTreeMap<Uuid, RejectedPeer>>);
 struct RejectedPeer {
     broker: BrokerId,
     cluster: Option<Uuid>,
+    /// The peer's `cluster.name`, if it has dialed a registered broker instead of a seed.
+    expects_member_of: Option<String>,
     reason: String,
     logged_at: Instant,
     last_attempt: Instant,
@@ -37,12 +39,14 @@ impl RejectedPeers {
     /// Records a rejection. Returns true if it should be logged.
     pub(super) fn record(&self, hello: &Hello, reason: &str) -> bool {
         let now = Instant::now();
+        let expects_member_of = hello.receiver_incarnation.map(|_| hello.cluster_name.clone());
         let mut peers = locked(&self.0);
         if let Some(peer) = peers.get_mut(&hello.directory_id)
             && peer.reason == reason
             && peer.logged_at + LOG_INTERVAL > now
         {
             peer.last_attempt = now;
+            peer.expects_member_of = peer.expects_member_of.take().or(expects_member_of);
             return false;
         }
         peers.retain(|_, peer| peer.logged_at + LOG_INTERVAL > now);
@@ -52,9 +56,19 @@ impl RejectedPeers {
         let (broker, cluster, reason) = (hello.broker_id, hello.cluster_id, reason.to_owned());
         peers.insert(
             hello.directory_id,
-            RejectedPeer { broker, cluster, reason, logged_at: now, last_attempt: now },
+            RejectedPeer { broker, cluster, expects_member_of, reason, logged_at: now, last_attempt: now },
         );
         true
+    }
+
+    /// Returns true if another cluster with this broker's `cluster.name` has recently looked for a member at its address.
+    pub(super) fn is_expected_by_another_cluster(&self, local: &LocalIdentity) -> bool {
+        locked(&self.0).values().any(|peer| {
+            peer.last_attempt.elapsed() < RECONNECT_WINDOW
+                && peer.cluster.zip(local.cluster_id).is_some_and(|(other, own)| other != own)
+                && peer.expects_member_of.as_ref() == Some(&local.cluster_name)
+                && peer.broker != local.broker_id
+        })
     }
 
     /// Returns the brokers of other clusters that tried to connect recently.

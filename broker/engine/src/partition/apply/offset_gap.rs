@@ -1,0 +1,67 @@
+//! The entry that skips offsets, and the gaps that the replicas of a broker have applied but not reported.
+
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+
+use disk::locked;
+use raft_store::EntryData;
+use tokio::sync::Notify;
+use wire::ids::{LeaderEpoch, Offset, RaftGroupId, ReplicaId};
+use wire::limits::OFFSET_GAP_MIN;
+use wire::record::{BatchHeader, filler};
+
+use super::command::{IdleProducerAction, encode_append};
+use super::replica_log::{AppliedReplicaState, ReplicaIdentity};
+use crate::metadata::offset_gaps::OffsetGaps;
+
+/// Maximum number of offsets that one batch covers.
+const MAX_BATCH_OFFSETS: u64 = 1 << 31;
+/// Marks the batches of a gap in their entry. The log replaces it with the leader's epoch.
+const GAP_EPOCH: i32 = i32::MAX;
+
+/// Encodes an append of empty batches that cover `size` offsets.
+pub(crate) fn encode_gap(time_ms: i64, size: u64) -> EntryData {
+    let starts = (0..size.div_ceil(MAX_BATCH_OFFSETS)).map(|index| index * MAX_BATCH_OFFSETS);
+    let batch =
+        |start| filler(start..size.min(start + MAX_BATCH_OFFSETS), LeaderEpoch(GAP_EPOCH.cast_unsigned()));
+    encode_append(time_ms, IdleProducerAction::Keep, &starts.map(batch).collect::<Vec<_>>())
+}
+
+impl AppliedReplicaState {
+    /// Remembers the batch that was just appended at `start`, if it begins or continues a gap.
+    pub(super) fn record_if_gap(&mut self, header: &BatchHeader, start: Offset) {
+        if header.record_count > 0 {
+            return;
+        }
+        let end = self.log.next_offset();
+        let continues_gap = self.applied_gaps.end() == Some(start);
+        // A mirror or a restore copies a gap without its mark. Smaller empty batches usually replace compacted or
+        // aborted records, and are too many to list.
+        if header.leader_epoch == GAP_EPOCH || end.0 - start.0 >= OFFSET_GAP_MIN || continues_gap {
+            self.applied_gaps.insert(start..end);
+        }
+    }
+}
+
+/// The gaps that wait for their report to the metadata group.
+#[derive(Debug, Default)]
+pub(crate) struct UnreportedGaps {
+    by_group: Mutex<BTreeMap<RaftGroupId, (ReplicaId, OffsetGaps)>>,
+    added: Notify,
+}
+
+impl UnreportedGaps {
+    pub(super) fn add(&self, replica: &ReplicaIdentity, gaps: OffsetGaps) {
+        locked(&self.by_group).insert(replica.group, (replica.replica, gaps));
+        self.added.notify_one();
+    }
+
+    /// Waits for gaps, and takes those of up to `limit` replicas.
+    pub(crate) async fn take(&self, limit: usize) -> Vec<(RaftGroupId, ReplicaId, OffsetGaps)> {
+        while locked(&self.by_group).is_empty() {
+            self.added.notified().await;
+        }
+        let oldest = std::iter::from_fn(|| locked(&self.by_group).pop_first()).take(limit);
+        oldest.map(|(group, (replica, gaps))| (group, replica, gaps)).collect()
+    }
+}
