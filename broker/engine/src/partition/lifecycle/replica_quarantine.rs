@@ -4,6 +4,7 @@ use std::io;
 
 use disk::{DiskError, OpenOptions, locked};
 use futures::TryStreamExt as _;
+use mutant::Mutant;
 use openraft::RaftLogReader as _;
 use raft_store::{Payload, data_dir_layout};
 
@@ -20,10 +21,9 @@ pub(super) fn needs_quarantine(
     image: &MetadataImage,
     retired: RetiredReplica,
 ) -> bool {
-    let may_be_unknown = image.predates_recovery(retired.replica)
-        && !retired.was_open
-        && !(mutant::is_active(mutant::Mutant::OrphanDeleted) && image.group(retired.group).is_none())
-        && !mutant::is_active(mutant::Mutant::UnknownReplicaDeleted);
+    let is_mutated = mutant::is_active(Mutant::UnknownReplicaDeleted)
+        || mutant::is_active(Mutant::OrphanDeleted) && image.group(retired.group).is_none();
+    let may_be_unknown = image.predates_recovery(retired.replica) && !retired.was_open && !is_mutated;
     let is_excluded = image.is_lost(Replica { id: retired.replica, broker: shared.broker })
         || image.fenced_replicas(retired.group).contains(retired.replica);
     may_be_unknown || is_excluded && !image.purged.contains_key(&retired.topic)
