@@ -75,6 +75,10 @@ calls! {
         let gap = outcome.as_ref().map_or(0, |outcome| outcome.gap);
         pb::RecoverPartitionWithGapResponse { response: Some(partition_recovery::recovery_response(outcome)), gap }
     }
+    skip_offsets(pb::SkipOffsetsRequest { topic, partition, gap }) -> pb::SkipOffsetsResponse within QUERY_TIMEOUT {
+        let skipped = api.skip_offsets(&context, topic_partition(topic, partition), gap).await?;
+        pb::SkipOffsetsResponse { start_offset: skipped.start.0, next_offset: skipped.end.0 }
+    }
     recover_cluster(pb::RecoverClusterRequest { gone, accepts_loss, dry_run })
         -> pb::RecoverClusterResponse within QUERY_TIMEOUT {
         let gone = gone.into_iter().map(BrokerId).collect();

@@ -1,11 +1,6 @@
 //! The offsets that a recovery skips cost no time, and do not count as records.
 
-use std::path::Path;
-use std::sync::Arc;
-
 use bytes::{Buf as _, BufMut as _};
-use disk::faulty::FaultyDisk;
-use disk::{Disk as _, OpenOptions};
 use serde_json::{Value, json};
 
 use super::mirror_checks::receive;
@@ -13,23 +8,19 @@ use super::mirror_cluster::TestCluster;
 use crate::log_gaps::rest_values;
 use crate::queues::cli::{run_json, run_ok};
 use crate::support::kafka::{RawKafkaClient, encode_string};
+use crate::support::poll_until;
 use crate::support::rest::{get, http};
-use crate::support::{config, poll_until, start_on};
 
 const OFFSET_FETCH: i16 = 9;
 
-/// Returns a cluster whose topic `t` has the records `abc` and then the gaps of two restarts, and the end of its log.
+/// Returns a cluster whose topic `t` has the records `abc` and then two gaps, and the end of its log.
 async fn cluster_with_gap() -> (TestCluster, u64) {
-    let disk = Arc::new(FaultyDisk::without_crashes());
-    let mut cluster = TestCluster(vec![start_on(config(), disk.clone()).await.unwrap()]);
+    let cluster = TestCluster::start(1).await;
     cluster.0[0].topic("t", 1).await;
     cluster.write("t", "abc").await;
     let mut end = 3;
     for _ in 0..2 {
-        cluster.stop().await;
-        let options = OpenOptions { create: true, write: true, ..OpenOptions::default() };
-        disk.open(Path::new("/altair/skip-offsets"), options).unwrap();
-        cluster = TestCluster(vec![start_on(config(), disk.clone()).await.unwrap()]);
+        run_ok(&cluster.0[0], "partition skip-offsets t").await;
         let partition = async || read(&cluster, "topics/t").await["partitions"][0].clone();
         let has_gap = |found: &Value| {
             found["high_watermark"].as_u64() >= Some(end + (1 << 31)) && found["records"] == 3

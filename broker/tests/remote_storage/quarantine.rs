@@ -284,7 +284,8 @@ async fn lost_segment_within_a_gap_is_quarantined() {
     let options = OpenOptions { create: true, write: true, ..OpenOptions::default() };
     copy.disk.open(Path::new("/altair/skip-offsets"), options).unwrap();
     let broker = copy.start(URL, &store).await;
-    poll_until(async || list_offset(&broker, 0, false, -1).await, |end| *end > 1 << 31).await;
+    let topic = async || get(http(&broker), "/api/v1/topics/t").await.1;
+    poll_until(topic, |topic| topic["partitions"][0]["high_watermark"].as_u64() > Some(1 << 31)).await;
     assert_eq!(wait_for_quarantine(&broker, 1).await.1[0]["value"], "b");
     broker.stop().await;
 }

@@ -247,6 +247,7 @@ pub async fn call_operation(
             let request = RecoverClusterRequest { dry_run: true, ..Default::default() };
             api.recover_cluster(context, request).await.map(drop)
         }
+        Operation::SkipOffsets => api.skip_offsets(context, sample_partition(), Some(0)).await.map(drop),
         Operation::RecoverPartition => {
             let request = RecoverPartitionRequest {
                 topic_partition: sample_partition(),

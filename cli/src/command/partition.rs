@@ -1,7 +1,8 @@
-//! The `partition` command: list, transfer-leader, recover and move.
+//! The `partition` command: list, transfer-leader, recover, skip-offsets and move.
 
 pub(crate) mod args;
 pub(super) mod recover;
+mod skip_offsets;
 
 use std::collections::BTreeMap;
 
@@ -60,7 +61,9 @@ pub(crate) async fn run(context: &CommandContext, command: PartitionCommand) -> 
         PartitionCommand::List { .. } | PartitionCommand::TransferLeader { .. } => {
             context.out.exit_if_field_help(&PARTITIONS)?
         }
-        PartitionCommand::Recover { .. } | PartitionCommand::Move { .. } => {}
+        PartitionCommand::Recover { .. }
+        | PartitionCommand::SkipOffsets { .. }
+        | PartitionCommand::Move { .. } => {}
     }
     match command {
         PartitionCommand::List { topic, watch } => {
@@ -69,6 +72,9 @@ pub(crate) async fn run(context: &CommandContext, command: PartitionCommand) -> 
         PartitionCommand::TransferLeader { partition, to } => transfer(context, &partition, to).await,
         PartitionCommand::Recover { names, all, accepts_loss, dry_run, gap } => {
             recover::run(context, (!all).then_some(names), accepts_loss, dry_run, gap).await
+        }
+        PartitionCommand::SkipOffsets { names, all, gap } => {
+            skip_offsets::run(context, names, all, gap).await
         }
         PartitionCommand::Move { partition, to, manner } => {
             let (topic, partition) = parse_partition_name(&partition)?;

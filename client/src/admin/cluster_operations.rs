@@ -74,6 +74,8 @@ calls! {
     /// Like [`Admin::recover_partition`], but also chooses and reports the number of skipped offsets.
     recover_partition_with_gap(RecoverPartitionWithGapRequest) -> RecoverPartitionWithGapResponse, IfDefinite,
         |_| RECOVERY_TIMEOUT;
+    /// Leaves a gap in a running partition, after a failover or a restore. Each call leaves another one.
+    skip_offsets(SkipOffsetsRequest) -> SkipOffsetsResponse, IfDefinite, |_| RECOVERY_TIMEOUT;
     /// Recovers the cluster after a majority of the metadata voters has been permanently lost.
     recover_cluster(RecoverClusterRequest) -> RecoverClusterResponse, IfDefinite, |_| RECOVERY_TIMEOUT;
 }

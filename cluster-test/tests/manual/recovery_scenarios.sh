@@ -199,8 +199,28 @@ scenario_outdated_survivor() {
   topic=none expect_from 15 15 19
   produce 2000 2299
   expect_from 1100 2000 2299
-  eventually prints '"lag": 300\b' cli group describe idle -o json
+  eventually prints '"lag_records": 300\b' cli group describe idle -o json
   cli consume orders --group idle -n 300 -o value | diff - <(records 2000 2299)
+}
+
+# The survivor has missed an undelete, and its retention of deleted topics ends while it is down.
+scenario_lost_undelete() {
+  export ALTAIR_TOPICS__DELETE_RETENTION_MS=30000
+  new_cluster 3
+  cli topic create timer --partitions 1
+  eventually grep -rq r999 "$(data 1)/groups"
+  for name in orders timer; do ALTAIR_ADDR=127.0.1.1:7400 cli topic delete "$name" --yes; done
+  stop 1
+  cli topic undelete orders
+  produce 1000 1099
+  eventually eval '! prints timer cli topic list --deleted'
+  crash 2 3
+  start 1
+  recover_metadata
+  start 2 3
+  await_join 2 && await_join 3
+  cli topic undelete orders
+  expect_recovered 0 1099
 }
 
 # The second replacement is empty too, so only the metadata knows which offsets the first one has used.
@@ -398,6 +418,11 @@ scenario_restored_backup() {
   crash 1 2 3
   follow rebuild-a-lost-cluster
   expect_recovered 0 999
+  expect_from 1100 9000 9000
+  prints 'must have 1 to' cli partition skip-offsets orders --gap 0
+  for broker in 1 2 3; do ALTAIR_ADDR=127.0.1.$broker:7400 cli partition skip-offsets orders orders/0 --gap 10; done
+  produce 0 9
+  expect_from $((1001 + (1 << 31) + 35)) 5 9
 }
 
 scenario_restored_directories() {

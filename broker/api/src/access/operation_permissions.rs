@@ -93,6 +93,8 @@ operations! {
     RecoverPartition: Alter Cluster,
     /// Force the recovery of a cluster that has lost the majority of its metadata voters.
     RecoverCluster: Alter Cluster,
+    /// Leave a gap in the offsets of a partition.
+    SkipOffsets: Alter Cluster,
     /// List the quarantined segments in remote storage.
     ListQuarantinedSegments: Describe Cluster,
     /// Read a quarantined segment. If its topic exists, this also requires the permission to read the topic.

@@ -87,6 +87,7 @@ fn register(handlers: &mut PeerHandlers<Api>) {
     encryption::rpc::register(handlers);
     metadata_quorum::register(handlers);
     scrub::register(handlers);
+    super::skip_offsets::register(handlers);
     handlers.nest(topics::data_loss_estimate::register, |api| api.topics.clone());
     handlers.nest(topics::key_placement::register, |api| api.topics.clone());
     handlers.nest(topics::remote_location::register, |api| api.topics.clone());
@@ -145,6 +146,7 @@ mod tests {
             "78 Bulk WorkerReceiveRequest",
             "79 Bulk ListQueueJobsRequest",
             "80 Bulk ForwardedEpochQuery",
+            "81 Bulk ForwardedSkipRequest",
         ];
         let handlers = PeerHandlers::new(register);
         let rows = handlers.methods().map(|(number, connection, request)| {

@@ -15,6 +15,7 @@ mod replica_admin;
 pub(crate) mod resource_validation;
 mod rpc;
 pub(crate) mod scrub;
+mod skip_offsets;
 mod status;
 mod stop_check;
 mod unclean_recovery;

@@ -109,7 +109,8 @@ impl Api {
                 let remote_end = if topic.is_tiered() { self.remote_end(id).await } else { None };
                 let outcome = &mut plan.outcome;
                 if outcome.loss == RecoveryLossEstimate::Nothing
-                    && (remote_end > Some(outcome.end) || !self.access.deps().wal.syncs_every_write())
+                    && (remote_end > Some(outcome.end)
+                        || self.access.deps().partitions.may_lack_acknowledged_entries())
                 {
                     outcome.loss = RecoveryLossEstimate::Unknown;
                 }
@@ -130,6 +131,10 @@ impl Api {
                     Command::RecoverReplica { group, survivor, known }
                 };
                 self.access.propose_metadata(command, deadline).await?;
+                // A repeated request does not change the gap of a recovery that is still in progress.
+                if let Some(stored) = self.access.deps().metadata.image().recoveries.get(&group) {
+                    plan.outcome.gap = stored.gap;
+                }
                 let epoch = self.routing.wait_for_image(deadline, |image| {
                     let (_, partition) = image.group(group)?;
                     (partition.leader == Some(survivor)).then_some(partition.leader_epoch)

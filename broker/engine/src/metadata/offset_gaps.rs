@@ -1,6 +1,7 @@
 //! The offsets of a partition that a recovery has skipped, so that new records do not reuse those of lost ones (I6).
 //!
-//! The log has empty batches in their place. The metadata lists them only so that they do not count as records.
+//! The log has empty batches in their place. The metadata lists them so that they count neither as records nor as
+//! expired records, and so that the next gap ends beyond them.
 
 use std::ops::Range;
 
@@ -12,7 +13,7 @@ use super::mirror::TopicRole;
 
 /// A recovery skips this many offsets after the highest one that the cluster knows.
 pub const DEFAULT_GAP: u64 = 1 << 31;
-/// The largest gap. A segment spans fewer than 2³² offsets, so this one takes 512 small segments.
+/// The largest gap that an operator can choose. A segment spans fewer than 2³² offsets, so this one takes 512 small segments.
 pub const MAX_GAP: u64 = 1 << 40;
 /// Older gaps of a partition count as records again.
 const MAX_LISTED_GAPS: usize = 32;
@@ -100,7 +101,7 @@ impl MetadataImage {
         id.map_or(&NO_GAPS, |id| self.offset_gaps(id))
     }
 
-    /// Returns false if a mirror or a restore will write the lost records again at their offsets, or if older brokers
+    /// Returns false if a mirror, a failback or a restore can write the lost records again, or if older brokers
     /// could not apply an empty batch.
     pub fn allows_gaps(&self, topic: &Topic) -> bool {
         self.feature_level >= super::feature_level::COMPACTION
@@ -108,12 +109,13 @@ impl MetadataImage {
             && !topic.is_restoring()
     }
 
-    /// Returns how many offsets after `end` are known to have been used: by a group, by an earlier gap, or up to
+    /// Returns how many offsets after `end` are known to have been used: by a group, by retention, by an earlier gap, or up to
     /// `remote_end` in remote storage. Clients can commit any number, so one that no gap could reach is ignored.
     pub fn used_offsets_after(&self, id: TopicIdPartition, end: Offset, remote_end: Option<Offset>) -> u64 {
         let groups = self.consumer_groups.with_offsets_in(id.topic);
         let committed = groups.filter_map(|(_, group)| Some(group.committed(id)?.offset));
-        let used = committed.chain(self.offset_gaps(id).end()).chain(remote_end);
+        let log_start = self.reported_log_starts.get(&id).map(|report| report.log_start);
+        let used = committed.chain(log_start).chain(self.offset_gaps(id).end()).chain(remote_end);
         let distances = used.map(|offset| offset.0.saturating_sub(end.0));
         distances.filter(|distance| *distance <= 2 * MAX_GAP).max().unwrap_or(0)
     }

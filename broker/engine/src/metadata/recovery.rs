@@ -46,17 +46,22 @@ impl MetadataImage {
         replica.0 / SKIPPED_IDS < self.next_replica.0 / SKIPPED_IDS
     }
 
-    /// Returns true for a lost voter that cannot be rebuilt. If its disk returns, a recovery can continue from it.
+    /// Returns true for a lost voter that cannot be rebuilt now. If its disk returns, a recovery can continue from it.
     pub fn can_reinstate(&self, partition: &Partition, replica: Replica) -> bool {
         self.feature_level >= feature_level::OFFSET_GAPS
             && partition.replicas.contains(&replica)
             && self.is_lost(replica)
-            && self.has_lost_majority(partition)
+            && lacks_majority(partition, |voter| {
+                !self.is_lost(voter) && self.broker(voter.broker).is_some_and(|broker| !broker.fenced)
+            })
     }
 
     /// Returns true if the voters that still have their disks are too few to elect a leader.
     pub fn has_lost_majority(&self, partition: &Partition) -> bool {
-        let remaining = partition.replicas.iter().filter(|voter| !self.is_lost(**voter));
-        remaining.count() <= partition.replicas.len() / 2
+        lacks_majority(partition, |voter| !self.is_lost(voter))
     }
+}
+
+fn lacks_majority(partition: &Partition, can_vote: impl Fn(Replica) -> bool) -> bool {
+    partition.replicas.iter().filter(|voter| can_vote(**voter)).count() <= partition.replicas.len() / 2
 }

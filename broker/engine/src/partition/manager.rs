@@ -119,6 +119,12 @@ impl PartitionManager {
             || self.0.may_have_removed(group, replica)
     }
 
+    /// Returns true if a replica can lack entries that it has acknowledged: without fsync, or in a restored directory.
+    #[must_use]
+    pub fn may_lack_acknowledged_entries(&self) -> bool {
+        !self.0.wal.syncs_every_write() || !self.0.unclean_start.is_resolved()
+    }
+
     /// When segments were last flushed; `None` if there has been no flush since startup.
     #[must_use]
     pub fn last_flush(&self) -> Option<Instant> {

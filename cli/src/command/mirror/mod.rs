@@ -300,7 +300,9 @@ async fn failover(
     let mirror = admin
         .failover_mirror(context.log_request("Mirrors/FailoverMirror", pb::MirrorRequest { name }))
         .await?;
-    Ok(status(&mirror).note(AFTER_PROMOTION).note(
+    let skip = "before the producers start, run `altair-cli partition skip-offsets TOPIC...`, so that new records do not \
+                reuse the offsets of those that were not copied";
+    Ok(status(&mirror).note(skip).note(AFTER_PROMOTION).note(
         "the source cluster may still accept writes: make sure that no client connects to the source \
          cluster",
     ))

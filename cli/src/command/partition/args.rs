@@ -53,6 +53,22 @@ pub(crate) enum PartitionCommand {
         #[arg(long, value_name = "OFFSETS")]
         gap: Option<u64>,
     },
+    /// Leave a gap in the offsets, so that new records do not reuse those that a failover or a restore has lost
+    ///
+    /// Run it before the producers start. Consumers that store their own offsets could otherwise skip new records.
+    /// It deletes nothing, but cannot be undone, and each run leaves another gap.
+    #[command(after_help = "Example: altair-cli partition skip-offsets orders bills/3")]
+    SkipOffsets {
+        /// Topics or partitions, for example orders or orders/3
+        #[arg(required_unless_present = "all")]
+        names: Vec<String>,
+        /// Skip offsets in all topics
+        #[arg(long, conflicts_with = "names")]
+        all: bool,
+        /// Number of offsets to skip [default: 2^31 after the highest known offset]
+        #[arg(long, value_name = "OFFSETS")]
+        gap: Option<u64>,
+    },
     /// Reassign the replicas of a partition to other brokers
     #[command(after_help = "Example: altair-cli partition move orders/3 --to 1,2,4")]
     Move {

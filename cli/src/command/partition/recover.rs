@@ -268,6 +268,9 @@ fn describe_gap(response: &pb::RecoverPartitionResponse, gap: u64) -> String {
     match gap {
         0 if response.missing == "nothing" => "none".to_owned(),
         0 => "none, so the offsets of missing records are used again".to_owned(),
+        _ if response.end_offset == 0 && response.entries_behind == 0 => {
+            format!("{gap} offsets; choose a larger --gap if the partition has ever had more records")
+        }
         _ => {
             format!("{gap} offsets, so that consumers skip no new records unless more than that are missing")
         }

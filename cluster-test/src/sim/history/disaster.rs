@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
+use wire::ids::BrokerId;
 use wire::pb;
 use wire::pb::start_job_request::Order;
 
@@ -115,17 +116,14 @@ impl Disaster<'_> {
         let (survivor, mut transaction) = (survivor.id, self.transaction.take());
         let mut others = Vec::from_iter(self.cluster.shuffled_brokers().iter().map(|machine| machine.id));
         others.retain(|id| *id != survivor);
+        // Until then, the survivor could get a replica of the new topic.
+        let witness =
+            self.cluster.world.machine(others[0]).mirror_layer().context("no broker is running")?.watch();
+        self.cluster
+            .run_until(|_| witness.borrow().broker(BrokerId(survivor)).is_some_and(|broker| broker.fenced))?;
         let topic =
             self.late_topic.insert(format!("late-{}", self.cluster.world.elapsed().as_secs())).clone();
         self.transaction = self.operate(async move |operator, client, ledger| {
-            // Until then, the survivor could get a replica of the new topic.
-            retry(async || {
-                let brokers = client.sdk.admin().cluster_status(pb::ClusterStatusRequest {}).await?.brokers;
-                let state = brokers.iter().find(|broker| broker.id == survivor).map(pb::BrokerInfo::state);
-                ensure!(state == Some(pb::BrokerState::Fenced), "the survivor is {state:?}");
-                Ok(())
-            })
-            .await?;
             workload::create_topic_with_two_replicas(client, ledger, &topic).await?;
             if let Some(targets) = others.get(..3) {
                 operator.note(move_partition(client, survivor, targets).await?);
@@ -240,13 +238,13 @@ impl Disaster<'_> {
     }
 }
 
-/// Moves a partition, preferably one of the survivor's, and describes the outcome.
+/// Moves a partition, and describes the outcome. The cluster refuses to move one with a replica on the survivor.
 async fn move_partition(client: &WorkloadClient, survivor: u32, targets: &[u32]) -> Result<String> {
     let admin = client.sdk.admin();
     let partitions = async || {
         Ok(admin.metadata(vec![TOPIC.to_owned()]).await?.topics.pop().unwrap_or_default().partitions)
     };
-    let chosen = retry(partitions).await?.into_iter().max_by_key(|found| found.replicas.contains(&survivor));
+    let chosen = retry(partitions).await?.into_iter().min_by_key(|found| found.replicas.contains(&survivor));
     let pb::PartitionInfo { partition, replicas, .. } = chosen.context("the topic is unknown")?;
     let order =
         Order::Move(pb::MovePartition { topic: TOPIC.to_owned(), partition, brokers: targets.to_vec() });

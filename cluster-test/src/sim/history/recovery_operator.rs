@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use client::{Client, ClientConfig};
 use futures::future::join_all;
 use tokio::time::{Instant, sleep};
 use wire::pb;
@@ -69,7 +70,9 @@ impl RecoveryOperator {
         client: &WorkloadClient,
         ledger: &RecordLedger,
     ) -> Result<()> {
-        let admin = client.sdk.admin();
+        // The status waits for elections, which takes longer than other requests may.
+        let patient = Client::start(ClientConfig { request_timeout_ms: 10_000, ..client.config.clone() })?;
+        let admin = patient.admin();
         let status = admin.cluster_status(pb::ClusterStatusRequest {}).await?;
         let offline = status.leaderless.into_iter().chain(status.without_majority);
         let mut partitions: BTreeSet<_> = offline.map(|found| (found.topic, found.partition)).collect();

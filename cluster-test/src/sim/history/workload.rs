@@ -18,7 +18,6 @@ pub(super) const PARTITIONS: u32 = 3;
 const DELAYED_RECORDS: u64 = 8;
 /// With this many random numbers per record, a WAL file fills up within a second or two.
 const LARGE_RECORD_NUMBERS: usize = 8_000;
-/// A transaction that the metadata has lost holds back its partitions' readers for a minute.
 const READ_TIMEOUT: Duration = Duration::from_secs(90);
 
 pub(super) fn new_record_id(client: &WorkloadClient) -> u64 {

@@ -150,7 +150,9 @@ impl DiscoveryRoundReplies {
         let is_available = |info: &DiscoveryInfo| {
             !info.formed && (info.cluster_id.is_none() || (claimed.is_some() && info.cluster_id == claimed))
         };
-        let others = self.peer_infos().filter(|info| is_available(info)).map(|info| {
+        // Brokers that have contacted a broker without seeds join its cluster afterwards.
+        let is_standalone = core.config.seeds.is_empty() && core.bootstrap_expect() <= 1 && claimed.is_none();
+        let others = self.peer_infos().filter(|info| !is_standalone && is_available(info)).map(|info| {
             let hello = core.groups.peers().hello(info.broker.id);
             let supports_ballots =
                 hello.is_some_and(|hello| hello.feature_level >= feature_level::SECOND_RELEASE);

@@ -25,8 +25,21 @@ impl MetadataState {
         }
         if self.image.feature_level >= feature_level::OFFSET_GAPS {
             self.image.transactions.fence_all_producers(&mut self.image.next_producer.0);
+            self.postpone_purges();
         }
         CommandReply::Done
+    }
+
+    /// Restarts the retention of deleted topics, because an operator may have to repeat a lost undelete. The controller
+    /// replaces a deletion time in the future with the current one.
+    fn postpone_purges(&mut self) {
+        const CENTURY_MS: i64 = 100 * 365 * 86_400_000;
+        let deleted = self.image.topics.values().filter(|topic| topic.deleted_ms.is_some());
+        for id in deleted.map(|topic| topic.id).collect::<Vec<_>>() {
+            if let Ok(topic) = self.topic_mut(id) {
+                topic.deleted_ms = topic.deleted_ms.map(|time_ms| time_ms.saturating_add(CENTURY_MS));
+            }
+        }
     }
 
     /// Makes `survivor` the only replica of a partition, for an unclean recovery. The metadata group

@@ -250,6 +250,9 @@ async fn broker_stops_when_its_only_peer_belongs_to_another_cluster() {
     let two = start_broker(&roots[1], TestBrokerOptions::new(2, std::slice::from_ref(&one.addr), 2)).await;
     one.wait_joined().await;
     two.wait_joined().await;
+    let other = start_broker(&roots[2], TestBrokerOptions::new(1, &[], 1)).await;
+    other.wait_joined().await;
+    other.kill().await;
     // A broker of another cluster now listens at the address of its only peer.
     let addr = one.kill().await;
     let foreign =

@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 
 use disk::locked;
+use partition_log::SegmentInfo;
 use raft_store::EntryData;
 use tokio::sync::Notify;
 use wire::ids::{LeaderEpoch, Offset, RaftGroupId, ReplicaId};
 use wire::limits::OFFSET_GAP_MIN;
-use wire::record::{BatchHeader, filler};
+use wire::record::{BATCH_HEADER_LEN, BatchHeader, filler};
 
 use super::command::{IdleProducerAction, encode_append};
 use super::replica_log::{AppliedReplicaState, ReplicaIdentity};
@@ -21,10 +22,24 @@ const GAP_EPOCH: i32 = i32::MAX;
 
 /// Encodes an append of empty batches that cover `size` offsets.
 pub(crate) fn encode_gap(time_ms: i64, size: u64) -> EntryData {
-    let starts = (0..size.div_ceil(MAX_BATCH_OFFSETS)).map(|index| index * MAX_BATCH_OFFSETS);
-    let batch =
-        |start| filler(start..size.min(start + MAX_BATCH_OFFSETS), LeaderEpoch(GAP_EPOCH.cast_unsigned()));
-    encode_append(time_ms, IdleProducerAction::Keep, &starts.map(batch).collect::<Vec<_>>())
+    // Equal parts leave no small batch, which would share a segment with records.
+    let count = size.div_ceil(MAX_BATCH_OFFSETS);
+    let batch = |index| {
+        filler(size * index / count..size * (index + 1) / count, LeaderEpoch(GAP_EPOCH.cast_unsigned()))
+    };
+    encode_append(time_ms, IdleProducerAction::Keep, &(0..count).map(batch).collect::<Vec<_>>())
+}
+
+/// Returns the large gaps of a stored log, whose report a restart or a recovery may have lost. Each has its own segments,
+/// which are too small for a batch with records beside an empty one.
+pub(crate) fn stored_gaps(segments: &[SegmentInfo]) -> OffsetGaps {
+    let mut gaps = OffsetGaps::default();
+    for segment in segments.iter().filter(|segment| segment.len <= 2 * BATCH_HEADER_LEN as u64) {
+        if segment.next.0 - segment.base.0 >= OFFSET_GAP_MIN {
+            gaps.insert(segment.base..segment.next);
+        }
+    }
+    gaps
 }
 
 impl AppliedReplicaState {
@@ -51,7 +66,7 @@ pub(crate) struct UnreportedGaps {
 }
 
 impl UnreportedGaps {
-    pub(super) fn add(&self, replica: &ReplicaIdentity, gaps: OffsetGaps) {
+    pub(crate) fn add(&self, replica: &ReplicaIdentity, gaps: OffsetGaps) {
         locked(&self.by_group).insert(replica.group, (replica.replica, gaps));
         self.added.notify_one();
     }

@@ -60,7 +60,7 @@ pub(crate) struct AppliedReplicaState {
     pub transactions: PartitionTransactions,
     /// The write mode.
     pub write_mode: WriteModeState,
-    /// The gaps that were applied since the replica was opened. Not stored.
+    /// The gaps that the replica has found in its log or applied since. Not part of the manifest.
     pub applied_gaps: OffsetGaps,
 }
 

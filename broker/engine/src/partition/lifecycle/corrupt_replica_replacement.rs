@@ -68,6 +68,7 @@ pub(crate) async fn replace_unopened(
     reason: &str,
 ) {
     let (partition, id) = (&local.partition, local.replica.id);
+    shared.unclean_start.resolve(partition.group);
     if partition.replicas.len() == 1 && !shared.may_have_removed(partition.group, id) {
         let detail = "this is the only replica, so its files are left unchanged; restore them from a backup";
         let remedy = shared.metadata.image().lost_partition_remedy(partition.group);

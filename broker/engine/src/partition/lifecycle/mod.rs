@@ -8,5 +8,6 @@ pub(crate) mod open_replica;
 pub(crate) mod reconcile;
 mod replica_quarantine;
 pub(crate) mod retired_replica_cleanup;
+mod skip_offsets;
 pub(crate) mod unclean_recovery;
 pub(crate) mod unclean_start;

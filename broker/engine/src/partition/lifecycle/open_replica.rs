@@ -20,6 +20,7 @@ use wire::ids::{Offset, ReplicaId, TopicId};
 use super::retired_replica_cleanup::retire;
 use super::{corrupt_replica_replacement, unclean_start};
 use crate::metadata::image::DesiredLocalReplica;
+use crate::partition::apply::offset_gap::stored_gaps;
 use crate::partition::apply::replica_log::{AppliedReplicaState, ReplicaIdentity, ReplicaLog, ReplicaLogEnv};
 use crate::partition::apply::state_machine::PartitionStateMachine;
 use crate::partition::manager_context::{PartitionManagerContext, RetiredReplica};
@@ -393,13 +394,19 @@ fn open_log(
             .map_or_else(StoredMembership::default, |manifest| manifest.membership.clone()),
         unflushed: None,
         partial: None,
-        applied_gaps: Default::default(),
+        applied_gaps: manifest
+            .as_ref()
+            .map(|manifest| stored_gaps(&manifest.state.segments))
+            .unwrap_or_default(),
         ack_states: manifest.as_ref().map(|manifest| manifest.ack_states.clone()).unwrap_or_default(),
         compaction: manifest.as_ref().map(|manifest| manifest.compaction).unwrap_or_default(),
         compaction_stats: CompactionStats::default(),
         write_mode: manifest.as_ref().map(|manifest| manifest.write_mode).unwrap_or_default(),
         transactions: manifest.as_ref().map(|manifest| manifest.transactions.clone()).unwrap_or_default(),
     };
+    if inner.applied_gaps.end().is_some() {
+        env.unreported_gaps.add(&env.identity, inner.applied_gaps.clone());
+    }
     let log = ReplicaLog::new(env, inner, manifest);
     report.damaged.into_iter().for_each(|(base, reason)| log.damage.assume(base, reason));
     Ok(log)

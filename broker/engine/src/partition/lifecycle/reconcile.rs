@@ -316,6 +316,12 @@ async fn open_replica(shared: &Arc<PartitionManagerContext>, local: &DesiredLoca
         && unclean_recovery::force_single_voter(shared, replica).await
     {
         opened = Box::pin(open_replica::open(shared, local)).await;
+        if let Ok(replica) = &opened
+            && unclean_recovery::needs_unclean_recovery(replica, &shared.metadata.image()).await
+        {
+            // The next pass tries again.
+            return shared.close(replica).await;
+        }
     }
     match opened {
         Ok(replica) => {

@@ -13,7 +13,7 @@ use partition_log::PeerSegmentInstaller;
 use raft_store::{EntryData, GroupReplicaId, LogPosition, ReplicaHostBroker};
 use wire::ids::{RaftGroupId, ReplicaId};
 
-use crate::metadata::image::{MetadataImage, Partition, Replica as AssignedReplica, Topic};
+use crate::metadata::image::{MetadataImage, Replica as AssignedReplica, Topic};
 use crate::metadata::offset_gaps::DEFAULT_GAP;
 use crate::partition::apply::command::Command;
 use crate::partition::apply::offset_gap::encode_gap;
@@ -32,23 +32,24 @@ pub(crate) async fn force_single_voter(
 ) -> bool {
     let (group, id, image) = (replica.group(), replica.id(), shared.metadata.image());
     let Some((topic, partition)) = image.group(group) else { return false };
-    if image.fenced_replicas(group).except != id || !needs_unclean_recovery(replica, &image, partition).await
-    {
+    if !needs_unclean_recovery(replica, &image).await {
         return false;
     }
     tracing::warn!(partition = %replica.name(), "unclean recovery: the other replicas are excluded, making this replica the only voter");
-    let Some(applied) = close_for_reopen(shared, replica).await else { return false };
+    let Some(applied) = close_for_reopen(shared, replica).await else {
+        return replica.core().stop.is_cancelled();
+    };
     let last_known = LogPosition { term: u64::from(partition.leader_epoch.0), index: applied };
     let group_replica = GroupReplicaId { group: group.0, replica: id.0 };
     let broker = ReplicaHostBroker { broker: shared.broker.0 };
     let commands = gap_commands(replica, &image, topic);
+    let has_gap = !commands.is_empty();
     if let Err(error) = shared.wal.force_single_voter(group_replica, broker, last_known, commands).await {
-        // The replica reopens unchanged, and the recovery is retried later.
         shared.record_failure(
             group,
             &format!("unclean recovery failed, will retry: {}", format_error_chain(&error)),
         );
-    } else {
+    } else if has_gap {
         shared.unclean_start.resolve(group);
     }
     true
@@ -118,8 +119,10 @@ pub(super) async fn close_for_reopen(
     matches!(pending, Ok(None)).then_some(applied)
 }
 
-/// Returns true if the survivor's membership is from before the recovery.
-async fn needs_unclean_recovery(replica: &Replica, image: &MetadataImage, partition: &Partition) -> bool {
+/// Returns true for the survivor of a recovery whose membership is from before it.
+pub(super) async fn needs_unclean_recovery(replica: &Replica, image: &MetadataImage) -> bool {
+    let is_survivor = image.fenced_replicas(replica.group()).except == replica.id();
+    let Some((_, partition)) = image.group(replica.group()).filter(|_| is_survivor) else { return false };
     let Some(members) = effective_members(replica).await else { return false };
     if members.iter().any(|member| image.fenced_replicas(partition.group).contains(*member)) {
         return true;

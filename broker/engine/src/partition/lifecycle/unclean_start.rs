@@ -19,8 +19,9 @@ use wire::ids::RaftGroupId;
 use crate::metadata::feature_level;
 use crate::metadata::image::MetadataImage;
 use crate::metadata::offset_gaps::DEFAULT_GAP;
-use crate::partition::apply::offset_gap::encode_gap;
+use crate::partition::leader_epoch::leader_epoch;
 use crate::partition::manager_context::PartitionManagerContext;
+use crate::partition::mirror::write_mode::WriteMode;
 use crate::partition::replica::Replica;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
@@ -37,6 +38,10 @@ pub(crate) struct UncleanStartState {
 impl UncleanStartState {
     pub(super) fn may_lack_records(&self, group: RaftGroupId) -> bool {
         locked(&self.unverified).contains(&group)
+    }
+
+    pub(crate) fn is_resolved(&self) -> bool {
+        locked(&self.unverified).is_empty()
     }
 
     /// Records that a replica needs no gap, or no further one.
@@ -73,7 +78,7 @@ pub(crate) async fn record_clean_stop(shared: &PartitionManagerContext) {
 async fn set_marker(shared: &PartitionManagerContext, can_lose_writes: bool) {
     let state = &shared.unclean_start;
     let has_marker = state.has_marker.load(Ordering::Relaxed);
-    let needs_marker = can_lose_writes || has_marker && !locked(&state.unverified).is_empty();
+    let needs_marker = can_lose_writes || has_marker && !state.is_resolved();
     if needs_marker == has_marker {
         return;
     }
@@ -103,44 +108,55 @@ async fn set_marker(shared: &PartitionManagerContext, can_lose_writes: bool) {
 
 /// Waits until the replica follows another leader, or leads and has left the gap.
 pub(super) async fn follow_or_skip_offsets(shared: &PartitionManagerContext, replica: &Replica) {
-    let mut metrics = replica.core().group.metrics();
+    let (mut metrics, mut images) = (replica.core().group.metrics(), shared.metadata.watch_topology());
     loop {
-        let (is_leader, follows) = {
+        let (is_leader, followed_epoch) = {
             let current = metrics.borrow_and_update();
             // The leader of the stored vote may be gone, but only a running one reports a commit.
-            let has_other_leader = current.current_leader.is_some_and(|leader| leader != current.id);
-            (current.state.is_leader(), has_other_leader && current.cluster_committed.is_some())
+            let follows = current.current_leader.is_some_and(|leader| leader != current.id)
+                && current.cluster_committed.is_some();
+            (current.state.is_leader(), follows.then(|| leader_epoch(current.current_term)))
         };
-        if follows {
+        // A leader that must skip offsets itself reports its epoch only afterwards.
+        let reported_epoch =
+            images.borrow_and_update().group(replica.group()).map(|(_, partition)| partition.leader_epoch);
+        if followed_epoch.is_some() && followed_epoch == reported_epoch {
             break;
         } else if is_leader {
-            let result = skip_offsets(shared, replica).await;
+            let result = skip_offsets_if_needed(shared, replica).await;
             shared.tasks.failures().record("skipping the offsets of lost records", replica.group(), &result);
             if result.is_ok() {
                 break;
             }
             tokio::time::sleep(RETRY_INTERVAL).await;
-        } else if metrics.changed().await.is_err() {
-            return;
+        } else {
+            tokio::select! {
+                biased;
+                changed = metrics.changed() => if changed.is_err() { return },
+                Ok(()) = images.changed(), if followed_epoch.is_some() => {}
+            }
         }
     }
     shared.unclean_start.resolve(replica.group());
     replica.core().may_lack_records.store(false, Ordering::Release);
+    shared.notify_leadership_change(replica.group());
 }
 
-async fn skip_offsets(shared: &PartitionManagerContext, replica: &Replica) -> Result<(), ApiError> {
-    let (core, deadline) = (replica.core(), Instant::now() + REQUEST_TIMEOUT);
-    replica.read_index(deadline).await?;
-    let (image, end) = (shared.metadata.image(), core.log.high_watermark.get());
-    let used = image.used_offsets_after(replica.topic_partition(), end, None);
+async fn skip_offsets_if_needed(shared: &PartitionManagerContext, replica: &Replica) -> Result<(), ApiError> {
+    shared.metadata.wait_until_joined().await;
+    let deadline = Instant::now() + REQUEST_TIMEOUT;
+    let gap = replica.default_gap(deadline).await?;
     // Below the marker's feature level, only a committed offset reveals a loss.
-    let is_needed = used > 0 || shared.unclean_start.found_marker.load(Ordering::Relaxed);
-    if is_needed && image.topic_by_id(core.topic).is_some_and(|topic| image.allows_gaps(topic)) {
-        let gap = used + DEFAULT_GAP;
-        replica.sync_write_mode(deadline).await?;
-        replica.propose_entry(&encode_gap(core.now_ms(), gap).body, deadline).await?;
-        shared.wal.wait_durable().await.map_err(|_| core.stopped_error())?;
-        tracing::warn!(partition = %replica.name(), %end, gap, "skipped offsets, because this broker may have lost the newest records");
+    let is_needed = gap > DEFAULT_GAP || shared.unclean_start.found_marker.load(Ordering::Relaxed);
+    let image = shared.metadata.image();
+    replica.sync_write_mode(deadline).await?;
+    let is_writable = replica.write_mode_status().state.mode == WriteMode::Writable;
+    if is_needed
+        && is_writable
+        && image.topic_by_id(replica.core().topic).is_some_and(|topic| image.allows_gaps(topic))
+    {
+        let start = replica.skip_offsets(gap, deadline).await?;
+        tracing::warn!(partition = %replica.name(), %start, gap, "skipped offsets, because this broker may have lost the newest records");
     }
     Ok(())
 }

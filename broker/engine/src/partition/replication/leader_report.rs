@@ -63,9 +63,10 @@ pub(crate) async fn run(shared: Arc<PartitionManagerContext>, stop: Cancellation
     }
 }
 
-/// Returns a report if this replica is the leader and the image does not show that yet.
+/// Returns a report if this replica is the leader and the image does not show that yet. After an unclean start, the
+/// report tells the followers that they need not skip offsets, so it waits for the gap.
 fn pending_report(replica: &Replica, image: &MetadataImage) -> Option<LeaderReport> {
-    if !replica.is_leader() {
+    if !replica.is_leader() || replica.core().may_lack_records.load(std::sync::atomic::Ordering::Acquire) {
         return None;
     }
     let (_, partition) = image.group(replica.group())?;

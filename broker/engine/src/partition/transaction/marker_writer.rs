@@ -28,7 +28,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// An open transaction older than this that is unknown to the metadata group is orphaned: its metadata was
 /// lost.
-const ORPHAN_TIMEOUT_MS: i64 = 60_000;
+const ORPHAN_TIMEOUT_MS: i64 = 5_000;
 
 /// Writes transaction markers until `stop` is cancelled.
 pub(crate) async fn run(shared: Arc<PartitionManagerContext>, stop: CancellationToken) {
