@@ -612,7 +612,13 @@ async fn group_session_timeout_applies_to_a_running_kafka_consumer() {
     let mut epoch = 0;
     for (value, timeout_ms) in [(Some("600000"), 600_000), (None, 900_000)] {
         let changes = vec![("consumer.session.timeout.ms".to_owned(), value.map(str::to_owned))];
-        broker.node.api().queues.alter_group_config(&context(), "g".into(), changes, false).await.unwrap();
+        broker
+            .node
+            .api()
+            .queues
+            .alter_group_config(&context(), "g".into(), changes, false, false)
+            .await
+            .unwrap();
         let request = api::ConsumerHeartbeatRequest {
             group: "g".into(),
             member: "m".into(),

@@ -284,7 +284,7 @@ async fn operator_is_not_misled_by_a_cut_off_controller() {
         assert!(output.status.success(), "{output:?}");
     }
     let plan = cli(cut_off, "cluster recover --dry-run -o table").await.0;
-    assert!(plan.contains("missing: possibly"), "{plan}");
+    assert!(plan.contains("missing: unknown"), "{plan}");
     wait_for(cut_off, "/api/v1/explain/cluster", |body| body.to_string().contains("may be cut off")).await;
 }
 

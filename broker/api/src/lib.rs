@@ -189,9 +189,9 @@ pub use engine::group::{Assignor, CatalogTopic, GroupPhase, Member, OffsetAndMet
 pub use engine::metadata::claim::{Claim, ClaimBatch, ClaimKind, ClaimedResource};
 pub use engine::metadata::cron::{Cron, CronSettings};
 pub use engine::metadata::image::BrokerState;
-pub use engine::metadata::offset_gaps::OffsetGaps;
 pub use engine::metadata::secret_text::SecretText;
 pub use engine::metadata::{QuorumRecoveryReport, RecoveryLossEstimate};
+pub use engine::offset_gaps::OffsetGaps;
 pub use engine::partition::{
     Acks, ContentChecksum, FetchResult, Isolation, KeyCondition, OffsetSpec, ProduceReceipt,
     ProducerDescription, is_sequence_conflict,

@@ -2,7 +2,7 @@
 //! defined in the `api` crate.
 //!
 //! The modules are layered, and each may use only those listed before it: [`chunked_map`], [`runtime`],
-//! [`config`], [`raft`], [`group`], [`queue`], [`transaction`], [`schema`], [`metadata`], [`security`],
+//! [`offset_gaps`], [`config`], [`raft`], [`group`], [`queue`], [`transaction`], [`schema`], [`metadata`], [`security`],
 //! [`partition`].
 //!
 //! **Design rules** (numbered as in `docs/architecture.md`):
@@ -17,6 +17,7 @@ pub mod chunked_map;
 pub mod config;
 pub mod group;
 pub mod metadata;
+pub mod offset_gaps;
 pub mod partition;
 pub mod queue;
 pub mod raft;

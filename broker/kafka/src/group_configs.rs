@@ -49,9 +49,8 @@ pub(crate) async fn alter_group_configs(
 ) -> Result<(), ApiError> {
     let changes =
         configs.into_iter().map(|(name, value)| (name.to_owned(), value.map(str::to_owned))).collect();
-    if resets_omitted {
-        call.api.queues.replace_group_config(&call.context, group.to_owned(), changes, dry_run).await
-    } else {
-        call.api.queues.alter_group_config(&call.context, group.to_owned(), changes, dry_run).await
-    }
+    call.api
+        .queues
+        .alter_group_config(&call.context, group.to_owned(), changes, resets_omitted, dry_run)
+        .await
 }

@@ -11,10 +11,9 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
 use crate::context::{MirrorContext, POLL_INTERVAL, call_source};
+use crate::failure_reporter::FailureReporter;
 use crate::queues::{self, CopiedSettings};
-use crate::sync_failures::{
-    FailureReporter, OFFSETS, QUEUES, SCHEMAS, SOURCE, StepResults, TOPICS, USERS, VISIBILITY,
-};
+use crate::sync_failures::{OFFSETS, QUEUES, SCHEMAS, SOURCE, StepResults, TOPICS, USERS, VISIBILITY};
 use crate::{group_offsets, schemas, switchover, topics, users};
 
 const SYNC_INTERVAL: Duration = Duration::from_secs(5);

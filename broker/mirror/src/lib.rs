@@ -16,6 +16,7 @@ mod altair_source;
 mod context;
 mod controller;
 mod copier;
+mod failure_reporter;
 mod fetch_queue;
 mod fetcher;
 mod group_offsets;

@@ -1,11 +1,8 @@
 //! Tracks what the controller of a mirror fails to copy, for the mirror's status and the broker's health.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use engine::runtime::TaskSubject;
 use wire::api_error::ApiError;
-
-use crate::context::MirrorContext;
 
 // The steps of a pass. Each is the subject of the sentence "... has been failing".
 pub(crate) const SOURCE: &str = "reading a mirror's source cluster";
@@ -31,7 +28,7 @@ pub(crate) struct SyncFailures {
 }
 
 impl SyncFailures {
-    fn update(&mut self, results: StepResults) {
+    pub(crate) fn update(&mut self, results: StepResults) {
         for (step, result) in results {
             self.has_finished_pass |= step != SOURCE;
             let has_cause = step != SOURCE && self.errors.get(step).is_some_and(|known| !known.retriable());
@@ -47,41 +44,6 @@ impl SyncFailures {
     pub(crate) fn warnings(&self) -> impl Iterator<Item = String> {
         let pending = (!self.has_finished_pass).then(|| FIRST_PASS_WARNING.to_owned());
         self.errors.values().map(|error| format!("{error:#}")).chain(pending)
-    }
-}
-
-/// Publishes the results of passes. Dropping it ends the health conditions, because the steps no longer run.
-pub(crate) struct FailureReporter<'a> {
-    context: &'a MirrorContext,
-    steps: BTreeSet<&'static str>,
-}
-
-impl<'a> FailureReporter<'a> {
-    pub(crate) fn new(context: &'a MirrorContext) -> Self {
-        Self { context, steps: BTreeSet::new() }
-    }
-
-    pub(crate) fn report(&mut self, results: StepResults) {
-        let context = self.context;
-        let Ok(mirror) = context.mirror() else { return };
-        for (step, result) in &results {
-            let result = result.as_ref().map_err(|error| format!("mirror {}: {error:#}", mirror.name));
-            context.api.access.task_failures().record_until_success(
-                step,
-                TaskSubject::Mirror(context.id.0),
-                &result,
-            );
-            self.steps.insert(step);
-        }
-        context.progress.sync_failures().get_or_insert_default().update(results);
-    }
-}
-
-impl Drop for FailureReporter<'_> {
-    fn drop(&mut self) {
-        for step in &self.steps {
-            self.context.api.access.task_failures().clear(step, TaskSubject::Mirror(self.context.id.0));
-        }
     }
 }
 

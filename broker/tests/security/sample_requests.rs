@@ -518,7 +518,9 @@ async fn call_share_group_operation(
         Operation::DescribeShareGroupConfig => {
             queues.describe_group_config(context, group, Default::default()).await.map(drop)
         }
-        Operation::AlterShareGroupConfig => queues.alter_group_config(context, group, Vec::new(), true).await,
+        Operation::AlterShareGroupConfig => {
+            queues.alter_group_config(context, group, Vec::new(), false, true).await
+        }
         Operation::AlterShareGroupOffsets => {
             let altered = queues.alter_share_group_offsets(context, group.clone(), Vec::new()).await;
             // The request creates the queue, which the other samples do not expect.

@@ -88,7 +88,7 @@ async fn denial_reports_the_kind_of_resource_that_lacks_a_permission() {
     create_topic(api).await;
     create_user(api, "carol", "secret").await;
     let changes = vec![("errors.deadletterqueue.topic.name".to_owned(), Some(TOPIC.to_owned()))];
-    api.queues.alter_group_config(&broker_context(), GROUP.into(), changes, false).await.unwrap();
+    api.queues.alter_group_config(&broker_context(), GROUP.into(), changes, false, false).await.unwrap();
     let mut consumer = ShareConsumer::connect(&broker, GROUP, "m").await;
     consumer.client = log_in(&broker, "carol").await;
     for (error, operation, kind, name) in [
@@ -109,7 +109,7 @@ async fn denial_reports_the_kind_of_resource_that_lacks_a_permission() {
     }
     let setting = "errors.deadletterqueue.topic.name";
     let changes = vec![(setting.to_owned(), Some("dead".to_owned()))];
-    api.queues.alter_group_config(&broker_context(), "g".into(), changes, false).await.unwrap();
+    api.queues.alter_group_config(&broker_context(), "g".into(), changes, false, false).await.unwrap();
     let mut alter_config = b"\0\x02\x20\x02g\x02".to_vec();
     put_string(&mut alter_config, setting);
     alter_config.extend(b"\0\x02x\0\0\0\0");

@@ -28,6 +28,7 @@ const NON_REQUEST_METHODS: &[&str] = &[
     "check_joined",
     "check_not_withdrawn",
     "withdrawal",
+    "offset_gaps",
     "wait_until_withdrawn",
     "wait_until_serving",
     "wait_until_rejoined",

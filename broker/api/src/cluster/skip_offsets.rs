@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use engine::metadata::feature_level;
-use engine::metadata::offset_gaps::MAX_GAP;
+use engine::offset_gaps::MAX_GAP;
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 use wire::api_error::ApiError;

@@ -8,11 +8,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use engine::metadata::command::Command;
+use engine::metadata::command::{Command, RecoverPartition};
 use engine::metadata::image::{LEVEL_TAG, MetadataImage, Partition, Topic};
-use engine::metadata::offset_gaps::{DEFAULT_GAP, MAX_GAP};
-use engine::metadata::recovery::RecoverPartition;
 use engine::metadata::{QuorumRecoveryReport, RecoveryLossEstimate, feature_level};
+use engine::offset_gaps::{DEFAULT_GAP, MAX_GAP};
 use futures::future::BoxFuture;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;

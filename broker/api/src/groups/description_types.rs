@@ -3,7 +3,7 @@
 use engine::group::{
     Assignor, GroupPhase, Member, OffsetAndMetadata, RebalanceSummary, UnconsumedRecordLoss,
 };
-use engine::metadata::offset_gaps::OffsetGaps;
+use engine::offset_gaps::OffsetGaps;
 use wire::api_error::ApiError;
 use wire::ids::{Generation, GroupId, MemberEpoch, MemberId, Offset, TopicPartition};
 

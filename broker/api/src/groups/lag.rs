@@ -73,7 +73,7 @@ fn group_position(
 
 #[cfg(test)]
 mod tests {
-    use engine::metadata::offset_gaps::OffsetGaps;
+    use engine::offset_gaps::OffsetGaps;
 
     use super::*;
 

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use engine::group::GroupCommand;
 use engine::metadata::image::MetadataImage;
-use engine::metadata::offset_gaps::OffsetGaps;
+use engine::offset_gaps::OffsetGaps;
 use engine::security::{AclOperation, ResourceKind};
 use futures::future::BoxFuture;
 use wire::api_error::ApiError;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use engine::metadata::image::MetadataImage;
 use engine::metadata::mirror::TopicRole;
-use engine::metadata::offset_gaps::OffsetGaps;
+use engine::offset_gaps::OffsetGaps;
 use futures::future::{BoxFuture, join_all};
 use tokio::time::Instant;
 use wire::ids::{BrokerId, LeaderEpoch, Offset, TopicId, TopicIdPartition};

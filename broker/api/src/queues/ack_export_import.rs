@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use engine::metadata::feature_level;
-use engine::metadata::offset_gaps::OffsetGaps;
+use engine::offset_gaps::OffsetGaps;
 use engine::partition::Replica;
 use engine::queue::{QueueDefinition, QueueOrigin};
 use futures::future::{BoxFuture, join_all};

@@ -3,7 +3,7 @@
 
 use engine::metadata::command_error::MetadataCommandError;
 use engine::metadata::feature_level;
-use engine::metadata::offset_gaps::OffsetGaps;
+use engine::offset_gaps::OffsetGaps;
 use engine::partition::{Isolation, ProducerDescription};
 use futures::future::BoxFuture;
 use wire::api_error::ApiError;

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use wire::ids::{Offset, TopicIdPartition};
 
 use super::committed_offsets::OffsetAndMetadata;
-use crate::metadata::offset_gaps::OffsetGaps;
+use crate::offset_gaps::OffsetGaps;
 
 /// The records that a group has lost in one partition. Field order is part of the stored format.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]

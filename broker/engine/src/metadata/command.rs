@@ -19,8 +19,6 @@ use super::group_config::GroupConfig;
 pub use super::image::BrokerRegistration;
 use super::job::{JobEndRecord, StartJob};
 use super::mirror::{MirrorCommand, MirrorFence};
-use super::offset_gaps::OffsetGaps;
-use super::recovery::RecoverPartition;
 use super::remote_storage::RemoteStorageCommand;
 use super::secret_text::SecretText;
 use super::storage::codec;
@@ -30,6 +28,7 @@ use super::topic::attributes::TopicAttributesChange;
 use super::topic::config::TopicSetting;
 pub use super::topic::create_topic::CreateTopic;
 use crate::group::{GroupCommand, GroupReply, ReportedLogStart};
+use crate::offset_gaps::OffsetGaps;
 use crate::queue::{QueueDefinition, QueueId};
 use crate::schema::{SchemaCommand, SchemaReply};
 use crate::transaction::{IdleTransactionalId, TransactionCommand, TransactionReply};
@@ -416,6 +415,21 @@ pub enum Command {
     RecoverPartition(RecoverPartition),
     /// Lists the gaps that replicas have applied. Requires feature level 16.
     ReportOffsetGaps(Vec<(RaftGroupId, ReplicaId, OffsetGaps)>),
+}
+
+/// The decision to continue a partition from one replica. Field order is part of the storage format.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecoverPartition {
+    /// The partition's Raft group.
+    pub group: RaftGroupId,
+    /// The replica to keep. If its disk has returned, it no longer counts as lost.
+    pub survivor: ReplicaId,
+    /// The replicas that the proposer saw. The command is rejected if they differ from the current ones.
+    pub known: Vec<ReplicaId>,
+    /// The survivor has at least the offsets below this one.
+    pub end: Offset,
+    /// The number of offsets that the survivor skips.
+    pub gap: u64,
 }
 
 /// An atomic, conditional update of a group's settings and its queue.

@@ -19,9 +19,7 @@ use super::cron::Cron;
 use super::group_config::GroupConfig;
 use super::job::{Job, JobSpec};
 use super::mirror::{DETACHED_TOPICS_LEVEL, MirrorRegistry, TopicRole};
-use super::offset_gaps::OffsetGaps;
 use super::partition_list::PartitionList;
-use super::recovery::PartitionRecovery;
 use super::remote_storage::{RemoteLocation, RemoteStorageState};
 use super::secret_text::SecretText;
 use super::storage::tagged_fields::{TaggedFields, two_addresses};
@@ -35,6 +33,7 @@ use crate::chunked_map::ChunkedMap;
 use crate::group::ReportedLogStart;
 use crate::group::skips_to_initial_offset;
 use crate::group::{CatalogTopic, ConsumerGroupRegistry, Subscription, TopicCatalog};
+use crate::offset_gaps::OffsetGaps;
 use crate::queue::QueueDefinition;
 use crate::raft::{AdvertisedListeners, FencedReplicas};
 use crate::schema::SchemaRegistry;
@@ -364,6 +363,15 @@ impl Topic {
             changed.extend(self.partitions.iter().map(|partition| partition.group));
         }
     }
+}
+
+/// The latest unclean recovery of a partition. Field order is part of the storage format.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PartitionRecovery {
+    /// The number of offsets that the survivor skips.
+    pub gap: u64,
+    /// The last reported epoch before the recovery. The survivor forces its membership in a later one.
+    pub previous_epoch: LeaderEpoch,
 }
 
 /// A member of the metadata group.

@@ -24,7 +24,6 @@ pub mod image;
 pub mod job;
 pub mod limits;
 pub mod mirror;
-pub mod offset_gaps;
 pub mod partition_list;
 pub mod placement;
 mod quorum_reachability;

@@ -1,40 +1,48 @@
-//! What the metadata remembers of unclean recoveries.
+//! What the metadata image knows of unclean recoveries and their gaps.
 
-use serde::{Deserialize, Serialize};
-use wire::ids::{LeaderEpoch, Offset, RaftGroupId, ReplicaId};
+use wire::ids::{Offset, ReplicaId, TopicIdPartition, TopicPartition};
 
 use super::feature_level;
-use super::image::{MetadataImage, Partition, Replica};
+use super::image::{MetadataImage, Partition, Replica, Topic};
+use super::mirror::TopicRole;
+use crate::offset_gaps::{MAX_GAP, NO_GAPS, OffsetGaps};
 
 /// A recovery of the metadata group skips this many IDs of each type, because the lost brokers may have assigned some.
 /// No cluster creates as many replicas, so a replica's ID also shows how many recoveries preceded it.
 pub(crate) const SKIPPED_IDS: u64 = 1 << 32;
 
-/// The decision to continue a partition from one replica. Field order is part of the storage format.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RecoverPartition {
-    /// The partition's Raft group.
-    pub group: RaftGroupId,
-    /// The replica to keep. If its disk has returned, it no longer counts as lost.
-    pub survivor: ReplicaId,
-    /// The replicas that the proposer saw. The command is rejected if they differ from the current ones.
-    pub known: Vec<ReplicaId>,
-    /// The survivor has at least the offsets below this one.
-    pub end: Offset,
-    /// The number of offsets that the survivor skips.
-    pub gap: u64,
-}
-
-/// The latest unclean recovery of a partition. Field order is part of the storage format.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PartitionRecovery {
-    /// The number of offsets that the survivor skips.
-    pub gap: u64,
-    /// The last reported epoch before the recovery. The survivor forces its membership in a later one.
-    pub previous_epoch: LeaderEpoch,
-}
-
 impl MetadataImage {
+    /// Returns the gaps that the replicas of a partition have reported.
+    pub fn offset_gaps(&self, partition: TopicIdPartition) -> &OffsetGaps {
+        self.offset_gaps.get(&partition).unwrap_or(&NO_GAPS)
+    }
+
+    /// Like [`MetadataImage::offset_gaps`], by topic name.
+    pub fn offset_gaps_by_name(&self, tp: &TopicPartition) -> &OffsetGaps {
+        let id =
+            self.topic(&tp.topic).map(|topic| TopicIdPartition { topic: topic.id, partition: tp.partition });
+        id.map_or(&NO_GAPS, |id| self.offset_gaps(id))
+    }
+
+    /// Returns false if a mirror, a failback or a restore can write the lost records again, or if older brokers
+    /// could not apply an empty batch.
+    pub fn allows_gaps(&self, topic: &Topic) -> bool {
+        self.feature_level >= feature_level::COMPACTION
+            && self.mirrors.role(topic.id) == TopicRole::Writable
+            && !topic.is_restoring()
+    }
+
+    /// Returns how many offsets after `end` are known to have been used: by a group, by retention, by an earlier gap, or up to
+    /// `remote_end` in remote storage. Clients can commit any number, so one that no gap could reach is ignored.
+    pub fn used_offsets_after(&self, id: TopicIdPartition, end: Offset, remote_end: Option<Offset>) -> u64 {
+        let groups = self.consumer_groups.with_offsets_in(id.topic);
+        let committed = groups.filter_map(|(_, group)| Some(group.committed(id)?.offset));
+        let log_start = self.reported_log_starts.get(&id).map(|report| report.log_start);
+        let used = committed.chain(log_start).chain(self.offset_gaps(id).end()).chain(remote_end);
+        let distances = used.map(|offset| offset.0.saturating_sub(end.0));
+        distances.filter(|distance| *distance <= 2 * MAX_GAP).max().unwrap_or(0)
+    }
+
     /// Returns true if the metadata group has been through an unclean recovery.
     pub fn is_recovered(&self) -> bool {
         self.predates_recovery(ReplicaId(0))

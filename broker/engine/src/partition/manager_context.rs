@@ -16,7 +16,7 @@ use wire::ids::{BrokerId, RaftGroupId, ReplicaId, TopicId};
 use super::apply::offset_gap::UnreportedGaps;
 use super::apply::replica_log::ReplicaLog;
 use super::keys::index_state::BrokerKeyIndex;
-use super::lifecycle::unclean_start::UncleanStartState;
+use super::lifecycle::unclean_start_state::UncleanStartState;
 use super::remote::connection::RemoteStorage;
 use super::replica::Replica;
 use super::replica_map::ReplicaMap;

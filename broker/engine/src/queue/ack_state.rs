@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::ack_change::{AckChange, AckCopy, RecordRetryState, TransferredLease, ack_checksum};
 use super::offset_ranges::OffsetRanges;
 use super::settings::QueueId;
-use crate::metadata::offset_gaps::OffsetGaps;
+use crate::offset_gaps::OffsetGaps;
 
 /// Envelope kind of an ack state in a replica's state file.
 const ENVELOPE_KIND: u8 = 21;

@@ -40,7 +40,7 @@ use super::dispatcher_types::{
 };
 use super::key_order::RecordQueuesByKey;
 use super::offset_ranges::OffsetRanges;
-use crate::metadata::offset_gaps::OffsetGaps;
+use crate::offset_gaps::OffsetGaps;
 
 /// Maximum number of unacknowledged records that one dispatcher tracks. At the limit, the queue stops
 /// reading.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use wire::ids::Offset;
 
-use crate::metadata::offset_gaps::OffsetGaps;
+use crate::offset_gaps::OffsetGaps;
 
 /// A set of offsets, held as half-open ranges that neither overlap nor touch.
 ///

@@ -7,7 +7,7 @@ use uuid::Uuid;
 use wire::ids::{Offset, TopicId};
 
 use super::*;
-use crate::metadata::offset_gaps::OffsetGaps;
+use crate::offset_gaps::OffsetGaps;
 
 mod crash_isolation;
 mod worker_protection;

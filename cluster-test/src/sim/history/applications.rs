@@ -7,12 +7,11 @@ use client::{ConsumerConfig, GroupConfig, Position};
 use tokio::time::{Instant, sleep};
 
 use super::ledger::{RecordLedger, RecordLocation, Records, TOPIC, summarize};
-use super::workload::{PARTITIONS, new_record_id};
+use super::workload::{PARTITIONS, QUEUE, new_record_id};
 use crate::sim::kafka_transaction::{KafkaTransaction, find_leader};
 use crate::sim::optional_workloads::workload_client::{WorkloadClient, retry};
 use crate::sim::sim_cluster::SimCluster;
 
-pub(super) const QUEUE: &str = "history-queue";
 const GROUP_CONSUMER: &str = "group consumer";
 const STANDALONE_CONSUMER: &str = "standalone consumer";
 const QUEUE_WORKER: &str = "queue worker";

@@ -8,12 +8,12 @@ use futures::future::try_join_all;
 use wire::error_code::ErrorCode;
 use wire::pb;
 
-use super::applications::QUEUE;
 use super::ledger::{RecordLedger, RecordLocation, Records, TOPIC, summarize};
 use crate::sim::optional_workloads::workload_client::{WorkloadClient, retry};
 
 /// The first byte of every record ID, which speeds up the search for IDs in files.
 pub(super) const RECORD_ID_TAG: u8 = 0xA5;
+pub(super) const QUEUE: &str = "history-queue";
 pub(super) const PARTITIONS: u32 = 3;
 const DELAYED_RECORDS: u64 = 8;
 /// With this many random numbers per record, a WAL file fills up within a second or two.

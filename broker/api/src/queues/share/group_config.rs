@@ -28,9 +28,6 @@ const MAX_CHANGE_ATTEMPTS: usize = 5;
 /// Edits the settings of a queue. Called again for each attempt.
 type SettingsEdit<'a> = dyn Fn(&MetadataImage, &mut QueueSettings) -> Result<(), ApiError> + Sync + 'a;
 
-/// Applies changes to the settings of a group and of its queue.
-type ConfigEdit = fn(&mut GroupConfig, &mut QueueSettings, &[(String, Option<String>)]) -> Result<(), String>;
-
 impl QueueLayer {
     /// The broker settings that are the defaults of group settings.
     #[must_use]
@@ -89,39 +86,17 @@ impl QueueLayer {
     /// setting. A new start position applies only to the topics that the queue gains later.
     ///
     /// # Errors
-    /// `InvalidConfig`, and the errors of [`QueueLayer::update_queue`].
+    /// `InvalidConfig`, also if `resets_omitted` would change a queue that an operator created, and the errors of
+    /// [`QueueLayer::update_queue`].
     pub fn alter_group_config(
         &self,
         context: &RequestContext,
         group: String,
         changes: Vec<(String, Option<String>)>,
+        resets_omitted: bool,
         dry_run: bool,
     ) -> BoxFuture<'_, Result<(), ApiError>> {
-        self.edit_group_config(context, group, changes, dry_run, GroupConfig::alter)
-    }
-
-    /// Like [`QueueLayer::alter_group_config`], but also resets the settings that `changes` omits.
-    ///
-    /// # Errors
-    /// Also `InvalidConfig` if that would change a queue that an operator created.
-    pub fn replace_group_config(
-        &self,
-        context: &RequestContext,
-        group: String,
-        changes: Vec<(String, Option<String>)>,
-        dry_run: bool,
-    ) -> BoxFuture<'_, Result<(), ApiError>> {
-        self.edit_group_config(context, group, changes, dry_run, GroupConfig::replace)
-    }
-
-    fn edit_group_config(
-        &self,
-        context: &RequestContext,
-        group: String,
-        changes: Vec<(String, Option<String>)>,
-        dry_run: bool,
-        edit: ConfigEdit,
-    ) -> BoxFuture<'_, Result<(), ApiError>> {
+        let edit = if resets_omitted { GroupConfig::replace } else { GroupConfig::alter };
         let admitted = self.access.admit(context, Operation::AlterShareGroupConfig, &[&group]);
         let (deadline, context) = (context.deadline, context.clone());
         self.access.run_admitted(admitted, async move {

@@ -5,12 +5,11 @@ use std::sync::Arc;
 use wire::ids::{ProducerId, RaftGroupId, ReplicaId, TopicIdPartition};
 
 use super::MetadataState;
-use crate::metadata::command::CommandReply;
+use crate::metadata::command::{CommandReply, RecoverPartition};
 use crate::metadata::command_error::MetadataCommandError;
 use crate::metadata::feature_level;
-use crate::metadata::image::Partition;
-use crate::metadata::offset_gaps::OffsetGaps;
-use crate::metadata::recovery::{PartitionRecovery, RecoverPartition};
+use crate::metadata::image::{Partition, PartitionRecovery};
+use crate::offset_gaps::OffsetGaps;
 use crate::raft::FencedReplicas;
 
 impl MetadataState {

@@ -13,6 +13,7 @@ use wire::ids::{LeaderEpoch, Offset};
 use wire::record::{BatchHeader, ProducerStamp};
 
 use super::command::{Command, CommandDecodeError, ITEM_HEADER_LEN, IdleProducerAction};
+use super::offset_gap::record_if_gap;
 use super::replica_log::{AppliedReplicaState, PartiallyAppliedEntry};
 use crate::partition::mirror::write_mode::WriteMode;
 use crate::partition::produce::batch_result::{BatchOutcome, EntryApplyReply};
@@ -366,7 +367,7 @@ fn apply_batch(
     assert_eq!(appended.base_offset, end, "offsets must be contiguous");
     let offsets = header.next_offset().0 - header.base_offset;
     assert_eq!(appended.next_offset, Offset(end.0 + offsets), "each record must get exactly one offset");
-    inner.record_if_gap(&header, end);
+    record_if_gap(&mut inner.applied_gaps, &header, end);
     if let Some(stamp) = &stamp {
         inner.log.producers_mut().record(stamp, checksum, appended.base_offset, time_ms);
         if restarts_sequence {
@@ -412,7 +413,7 @@ fn apply_copied_batch(
         return Ok(BatchOutcome::LogEndMismatch { end });
     }
     inner.log.append_parsed(header, batch, epoch, time_ms, copy)?;
-    inner.record_if_gap(&header, end);
+    record_if_gap(&mut inner.applied_gaps, &header, end);
     if let Some(stamp) = header.producer()
         && stamp.id.0 >= ProducerStamp::FIRST_KEY_ID
         && stamp.epoch != ProducerStamp::INTERNAL_KEY_EPOCH

@@ -12,8 +12,7 @@ use wire::limits::OFFSET_GAP_MIN;
 use wire::record::{BATCH_HEADER_LEN, BatchHeader, filler};
 
 use super::command::{IdleProducerAction, encode_append};
-use super::replica_log::{AppliedReplicaState, ReplicaIdentity};
-use crate::metadata::offset_gaps::OffsetGaps;
+use crate::offset_gaps::OffsetGaps;
 
 /// Maximum number of offsets that one batch covers.
 const MAX_BATCH_OFFSETS: u64 = 1 << 31;
@@ -42,19 +41,16 @@ pub(crate) fn stored_gaps(segments: &[SegmentInfo]) -> OffsetGaps {
     gaps
 }
 
-impl AppliedReplicaState {
-    /// Remembers the batch that was just appended at `start`, if it begins or continues a gap.
-    pub(super) fn record_if_gap(&mut self, header: &BatchHeader, start: Offset) {
-        if header.record_count > 0 {
-            return;
-        }
-        let end = self.log.next_offset();
-        let continues_gap = self.applied_gaps.end() == Some(start);
-        // A mirror or a restore copies a gap without its mark. Smaller empty batches usually replace compacted or
-        // aborted records, and are too many to list.
-        if header.leader_epoch == GAP_EPOCH || end.0 - start.0 >= OFFSET_GAP_MIN || continues_gap {
-            self.applied_gaps.insert(start..end);
-        }
+/// Adds the batch that was just appended at `start` to `gaps`, if it begins or continues one.
+pub(super) fn record_if_gap(gaps: &mut OffsetGaps, header: &BatchHeader, start: Offset) {
+    if header.record_count > 0 {
+        return;
+    }
+    let size = header.next_offset().0 - header.base_offset;
+    // A mirror or a restore copies a gap without its mark. Smaller empty batches usually replace compacted or
+    // aborted records, and are too many to list.
+    if header.leader_epoch == GAP_EPOCH || size >= OFFSET_GAP_MIN || gaps.end() == Some(start) {
+        gaps.insert(start..Offset(start.0 + size));
     }
 }
 
@@ -66,8 +62,8 @@ pub(crate) struct UnreportedGaps {
 }
 
 impl UnreportedGaps {
-    pub(crate) fn add(&self, replica: &ReplicaIdentity, gaps: OffsetGaps) {
-        locked(&self.by_group).insert(replica.group, (replica.replica, gaps));
+    pub(crate) fn add(&self, group: RaftGroupId, replica: ReplicaId, gaps: OffsetGaps) {
+        locked(&self.by_group).insert(group, (replica, gaps));
         self.added.notify_one();
     }
 

@@ -18,8 +18,8 @@ use wire::ids::{Offset, RaftGroupId, ReplicaId};
 use wire::record::{BatchHeader, ProducerStamp};
 
 use super::offset_gap::UnreportedGaps;
-use crate::metadata::offset_gaps::OffsetGaps;
 use crate::metadata::{Metadata, feature_level};
+use crate::offset_gaps::OffsetGaps;
 use crate::partition::fetch::high_watermark::OffsetWatermark;
 use crate::partition::mirror::write_mode::WriteModeState;
 use crate::partition::produce::batch_result::BatchOutcome;

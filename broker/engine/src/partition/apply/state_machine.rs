@@ -157,7 +157,11 @@ impl PartitionStateMachine {
             self.log.env.sequence_conflicts.fetch_add(conflicts, std::sync::atomic::Ordering::Relaxed);
         }
         if inner.applied_gaps.end() > Some(before) {
-            self.log.env.unreported_gaps.add(&self.log.env.identity, inner.applied_gaps.clone());
+            self.log.env.unreported_gaps.add(
+                self.log.group(),
+                self.log.env.identity.replica,
+                inner.applied_gaps.clone(),
+            );
         }
         self.log.add_dirty_bytes(bytes);
         if !mutant::is_active(Mutant::AppliedNotAtomic) || log_id.index.is_multiple_of(2) {

@@ -11,3 +11,4 @@ pub(crate) mod retired_replica_cleanup;
 mod skip_offsets;
 pub(crate) mod unclean_recovery;
 pub(crate) mod unclean_start;
+pub(crate) mod unclean_start_state;

@@ -405,7 +405,7 @@ fn open_log(
         transactions: manifest.as_ref().map(|manifest| manifest.transactions.clone()).unwrap_or_default(),
     };
     if inner.applied_gaps.end().is_some() {
-        env.unreported_gaps.add(&env.identity, inner.applied_gaps.clone());
+        env.unreported_gaps.add(identity.group, identity.replica, inner.applied_gaps.clone());
     }
     let log = ReplicaLog::new(env, inner, manifest);
     report.damaged.into_iter().for_each(|(base, reason)| log.damage.assume(base, reason));

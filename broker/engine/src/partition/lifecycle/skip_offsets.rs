@@ -5,7 +5,7 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::Offset;
 
-use crate::metadata::offset_gaps::DEFAULT_GAP;
+use crate::offset_gaps::DEFAULT_GAP;
 use crate::partition::apply::offset_gap::encode_gap;
 use crate::partition::produce::batch_result::BatchOutcome;
 use crate::partition::produce::request_queue::outcome_unknown;

@@ -14,7 +14,7 @@ use raft_store::{EntryData, GroupReplicaId, LogPosition, ReplicaHostBroker};
 use wire::ids::{RaftGroupId, ReplicaId};
 
 use crate::metadata::image::{MetadataImage, Replica as AssignedReplica, Topic};
-use crate::metadata::offset_gaps::DEFAULT_GAP;
+use crate::offset_gaps::DEFAULT_GAP;
 use crate::partition::apply::command::Command;
 use crate::partition::apply::offset_gap::encode_gap;
 use crate::partition::manager_context::PartitionManagerContext;

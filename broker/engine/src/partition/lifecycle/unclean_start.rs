@@ -4,9 +4,7 @@
 //! directory. A replica that then hears from another leader gets its records back. One that leads first skips offsets
 //! before it accepts a write.
 
-use std::collections::BTreeSet;
-use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use disk::{DiskError, OpenOptions, locked};
@@ -18,7 +16,7 @@ use wire::ids::RaftGroupId;
 
 use crate::metadata::feature_level;
 use crate::metadata::image::MetadataImage;
-use crate::metadata::offset_gaps::DEFAULT_GAP;
+use crate::offset_gaps::DEFAULT_GAP;
 use crate::partition::leader_epoch::leader_epoch;
 use crate::partition::manager_context::PartitionManagerContext;
 use crate::partition::mirror::write_mode::WriteMode;
@@ -26,29 +24,6 @@ use crate::partition::replica::Replica;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
-
-/// The replicas that may lack acknowledged records, and the state of the marker.
-#[derive(Default)]
-pub(crate) struct UncleanStartState {
-    unverified: Mutex<BTreeSet<RaftGroupId>>,
-    found_marker: AtomicBool,
-    has_marker: AtomicBool,
-}
-
-impl UncleanStartState {
-    pub(super) fn may_lack_records(&self, group: RaftGroupId) -> bool {
-        locked(&self.unverified).contains(&group)
-    }
-
-    pub(crate) fn is_resolved(&self) -> bool {
-        locked(&self.unverified).is_empty()
-    }
-
-    /// Records that a replica needs no gap, or no further one.
-    pub(super) fn resolve(&self, group: RaftGroupId) {
-        locked(&self.unverified).remove(&group);
-    }
-}
 
 /// Must run before a replica is opened.
 pub(super) async fn read_marker(shared: &PartitionManagerContext, image: &MetadataImage) {

@@ -196,6 +196,8 @@ async fn advance_group(
         advance_reassignment(shared, image, replica, partition, adding, &status, limiter).await;
     } else if let Some(leaver) = partition.removing {
         advance_removal(shared, image, replica, partition, leaver, &status, limiter).await;
+    } else if let Some(voter) = find_removed_voter(shared, image, partition, replica, &status) {
+        advance_reassignment(shared, image, replica, partition, voter, &status, limiter).await;
     } else if remove_stray_members(replica, image, partition, &status).await {
     } else if let Some(to) = transfer_target(shared, image, partition, &status, replica, limiter) {
         transfer_to_target(shared, image, replica, partition, to, limiter).await;
@@ -208,6 +210,25 @@ async fn advance_group(
         return stays && urgent_successor.is_none() && !status.membership_changing;
     }
     false
+}
+
+/// Returns a listed replica whose removal the recovered metadata has missed. It still has its log and its vote, so it
+/// can join again under its ID. A broker that has deleted it requests a replacement instead (I4).
+fn find_removed_voter(
+    shared: &PartitionManagerContext,
+    image: &MetadataImage,
+    partition: &Partition,
+    leader: &Replica,
+    status: &RaftGroupStatus,
+) -> Option<MetaReplica> {
+    partition.replicas.iter().copied().find(|listed| {
+        image.predates_recovery(listed.id)
+            // Otherwise the image can lack a removal by the previous leader.
+            && partition.leader_epoch == leader.leader_epoch()
+            && !status.members.iter().any(|member| member.replica == listed.id && member.is_voter)
+            && shared.groups.peers().liveness(listed.broker) == PeerLiveness::Alive
+            && !cannot_join(shared, image, *listed)
+    })
 }
 
 /// The next step of replacing a replica.

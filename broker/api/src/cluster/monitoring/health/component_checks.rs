@@ -175,13 +175,7 @@ impl Api {
             let message = format!("{} has been failing for {duration}", failing.task);
             let condition = HealthCondition::warning(Code::TaskFailing, message).with_error(&failing.error);
             match failing.subject {
-                TaskSubject::Broker => condition,
-                TaskSubject::Mirror(id) => match image.mirrors.by_id(crate::MirrorId(id)) {
-                    Some(mirror) => {
-                        condition.with_remedy(format!("altair-cli mirror status {}", mirror.name))
-                    }
-                    None => condition,
-                },
+                TaskSubject::Broker | TaskSubject::Mirror(_) => condition,
                 TaskSubject::Group(group) => with_partition(condition, &image, group),
                 TaskSubject::Topic(id) => HealthCondition {
                     topic: image.topic_by_id(id).map(|topic| topic.name.clone()),

@@ -6,10 +6,7 @@
 use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
-use wire::ids::{Offset, TopicIdPartition, TopicPartition};
-
-use super::image::{MetadataImage, Topic};
-use super::mirror::TopicRole;
+use wire::ids::Offset;
 
 /// A recovery skips this many offsets after the highest one that the cluster knows.
 pub const DEFAULT_GAP: u64 = 1 << 31;
@@ -86,40 +83,7 @@ impl OffsetGaps {
     }
 }
 
-static NO_GAPS: OffsetGaps = OffsetGaps(Vec::new());
-
-impl MetadataImage {
-    /// Returns the gaps that the replicas of a partition have reported.
-    pub fn offset_gaps(&self, partition: TopicIdPartition) -> &OffsetGaps {
-        self.offset_gaps.get(&partition).unwrap_or(&NO_GAPS)
-    }
-
-    /// Like [`MetadataImage::offset_gaps`], by topic name.
-    pub fn offset_gaps_by_name(&self, tp: &TopicPartition) -> &OffsetGaps {
-        let id =
-            self.topic(&tp.topic).map(|topic| TopicIdPartition { topic: topic.id, partition: tp.partition });
-        id.map_or(&NO_GAPS, |id| self.offset_gaps(id))
-    }
-
-    /// Returns false if a mirror, a failback or a restore can write the lost records again, or if older brokers
-    /// could not apply an empty batch.
-    pub fn allows_gaps(&self, topic: &Topic) -> bool {
-        self.feature_level >= super::feature_level::COMPACTION
-            && self.mirrors.role(topic.id) == TopicRole::Writable
-            && !topic.is_restoring()
-    }
-
-    /// Returns how many offsets after `end` are known to have been used: by a group, by retention, by an earlier gap, or up to
-    /// `remote_end` in remote storage. Clients can commit any number, so one that no gap could reach is ignored.
-    pub fn used_offsets_after(&self, id: TopicIdPartition, end: Offset, remote_end: Option<Offset>) -> u64 {
-        let groups = self.consumer_groups.with_offsets_in(id.topic);
-        let committed = groups.filter_map(|(_, group)| Some(group.committed(id)?.offset));
-        let log_start = self.reported_log_starts.get(&id).map(|report| report.log_start);
-        let used = committed.chain(log_start).chain(self.offset_gaps(id).end()).chain(remote_end);
-        let distances = used.map(|offset| offset.0.saturating_sub(end.0));
-        distances.filter(|distance| *distance <= 2 * MAX_GAP).max().unwrap_or(0)
-    }
-}
+pub(crate) static NO_GAPS: OffsetGaps = OffsetGaps(Vec::new());
 
 #[cfg(test)]
 mod tests {
