@@ -241,8 +241,7 @@ scenario_only_replica_lost_twice() {
   done
 }
 
-# Broker 1 has missed a new topic, and a move of `orders` that took it from broker 2 to broker 4.
-scenario_unknown_replicas() {
+start_with_spare_broker() {
   export ALTAIR_CLUSTER__REBALANCE=false ALTAIR_CLUSTER__REPLACE_AFTER=10s
   install_machines 4
   machines=(1 2 3)
@@ -250,6 +249,24 @@ scenario_unknown_replicas() {
   machines+=(4)
   start 4
   await_health
+}
+
+# The recovered metadata lists the replica of broker 1, which the partition has replaced.
+scenario_replaced_survivor() {
+  start_with_spare_broker
+  fall_behind 1
+  eventually cli partition move orders/0 --to 2,3,4 --wait
+  produce 1000 1099
+  crash 2 3 4
+  start 1
+  recover_metadata
+  for broker in 2 3 4; do start "$broker" && await_join "$broker"; done
+  expect_recovered 0 1099
+}
+
+# Broker 1 has missed a new topic, and a move of `orders` that took it from broker 2 to broker 4.
+scenario_unknown_replicas() {
+  start_with_spare_broker
   fall_behind 1
   cli topic create later --partitions 1 --rf 1
   cli partition move later/0 --to 4 --wait
