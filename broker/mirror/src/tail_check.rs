@@ -6,6 +6,7 @@ use std::time::Duration;
 use api::{FetchRequest, Isolation, PartitionFetchRequest};
 use bytes::Bytes;
 use engine::metadata::topic::setting_table::CLEANUP_POLICY;
+use engine::offset_gaps::DEFAULT_GAP;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 use wire::api_error::ApiError;
@@ -44,7 +45,7 @@ pub(crate) async fn compare_tail(
         None => None,
     };
     let (mut position, mut is_found) = (topic.position(partition, last.offset.0), false);
-    let (deadline, mut epoch) = (local_deadline(), None);
+    let (deadline, mut epoch, mut next_record) = (local_deadline(), None, None);
     while position.offset < log.end {
         let (fetched, _) = context.fetches.fetch(FetchKind::Tail, position.clone()).await?;
         if fetched.end_offset < log.end {
@@ -59,6 +60,9 @@ pub(crate) async fn compare_tail(
         }
         for batch in split_batches(fetched.batches) {
             let (header, batch) = batch.map_err(ApiError::from)?;
+            if header.record_count > 0 && header.next_offset().0 > log.end {
+                next_record.get_or_insert(header.base_offset);
+            }
             if header.record_count == 0 || header.base_offset >= log.end {
                 continue;
             }
@@ -82,7 +86,9 @@ pub(crate) async fn compare_tail(
         position.offset = position.offset.max(fetched.next_offset);
         epoch = epoch.or(Some(fetched.leader_epoch));
     }
-    if is_found || is_compacted(context, topic).await? {
+    // Compaction does not explain a missing record at the start of a recovery's gap.
+    let is_in_gap = next_record.unwrap_or(position.offset).saturating_sub(log.end) >= DEFAULT_GAP / 2;
+    if is_found || !is_in_gap && is_compacted(context, topic).await? {
         Ok(epoch)
     } else {
         Err(diverged(&position, last.offset))

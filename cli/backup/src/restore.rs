@@ -131,8 +131,8 @@ pub async fn restore(
         let TopicRestorePoint { time_ms, mut warnings, run, .. } = topic.selected;
         if topic.target.source.config.get("key_index").is_some_and(|value| value == "true") {
             warnings.push(format!(
-                "new records of topic {:?} reuse the offsets that were assigned after the backup: clients must \
-                 discard their ETags and fencing tokens",
+                "new records of topic {:?} reuse the offsets that were assigned after the backup: run \
+                 `partition skip-offsets`, or clients must discard their ETags and fencing tokens",
                 topic.target.name
             ));
         }

@@ -67,6 +67,39 @@ scenario_missing_volume_with_only_replica() {
   topic=logs expect_from 150 100 199
 }
 
+scenario_recovery_while_volume_returns() {
+  new_cluster 3
+  cli topic create logs --partitions 120 --rf 1
+  topic=logs produce 0 99
+  await_health
+  join_without_volume
+  follow a-volume-is-missing-or-wrong 2
+  eventually cli partition recover --all --unsafe
+  await_health
+  topic=logs consume | sort | diff - <(records 0 99 | sort)
+}
+
+# Machine 2 is a separate cluster, whose compacted copy has a record that the restored source lacks.
+scenario_mirror_ahead_of_source() {
+  install_machines 2
+  sed -i '/seeds:\|bootstrap_expect:/d' altair-[12]/etc/altair/altair.yaml
+  start 1 2
+  await_join 1 && await_join 2
+  standby() { ALTAIR_ADDR=127.0.1.2:7400 cli "$@"; }
+  ALTAIR_ADDR=127.0.1.1:7400
+  cli topic create orders --partitions 1 --config cleanup_policy=compact
+  cli produce orders --key a kept
+  standby mirror create copy --from "$ALTAIR_ADDR" --topic orders
+  take_snapshot 1
+  cli produce orders --key a lost
+  eventually prints '^lost$' standby consume orders --from earliest --no-follow -o value
+  crash 1
+  roll_back 1
+  touch "$(data 1)/skip-offsets"
+  start 1
+  eventually prints diverged standby mirror status copy
+}
+
 # Broker 3 gets the volume of broker 2, which starts without one.
 scenario_wrong_volume() {
   new_cluster 3

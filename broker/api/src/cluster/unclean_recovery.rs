@@ -104,6 +104,7 @@ impl Api {
                     Err(RecoveryRejection::NotNeeded(_)) if if_needed => return Ok(None),
                     plan => plan?,
                 };
+                self.check_registered_directory(&image, plan.outcome.survivor)?;
                 let id = TopicIdPartition { topic: topic.id, partition: partition.index };
                 let remote_end = if topic.is_tiered() { self.remote_end(id).await } else { None };
                 let outcome = &mut plan.outcome;
@@ -141,6 +142,21 @@ impl Api {
                 Ok(Some(PartitionRecoveryOutcome { epoch: epoch.await, ..plan.outcome }))
             },
         )
+    }
+
+    /// Fails while a broker has not registered its data directory, because the registration will declare its replicas lost.
+    fn check_registered_directory(&self, image: &MetadataImage, broker: BrokerId) -> Result<(), ApiError> {
+        let peers = self.access.deps().groups.peers();
+        let directory = if broker == self.access.broker_id {
+            Some(peers.local_hello().directory_id)
+        } else {
+            peers.hello(broker).map(|hello| hello.directory_id)
+        };
+        if directory == image.broker(broker).map(|entry| entry.incarnation) {
+            return Ok(());
+        }
+        let message = format!("broker {broker} has not joined with its current data directory yet");
+        Err(ApiError::new(ErrorCode::NotReady, message).retry_after_ms(REPLICA_STARTING_RETRY_MS))
     }
 
     /// Returns the offset after the last uploaded record, if remote storage responds.

@@ -27,7 +27,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const AFTER_PROMOTION: &str = "the topics are writable; point the clients at this cluster and restart the \
     clients";
 const FAILOVER_WARNING: &str = "if records were not copied, a transaction can be incomplete, and new records \
-    reuse their offsets: clients must discard the ETags and fencing tokens of the source cluster";
+    reuse their offsets unless you skip those. Otherwise, clients must discard the ETags and fencing tokens of the source cluster";
 const USER_FAILBACK_WARNING: &str = "a failback with --users can undo the changes to this cluster's users, API \
     tokens and ACLs that were not copied before a failover: repeat such revocations in the source cluster";
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use futures::StreamExt as _;
+use wire::error_code::ErrorCode;
 use wire::pb;
 
 use crate::command::format_helpers::check_item_error;
@@ -35,6 +36,17 @@ pub(super) async fn run(
     let (partitions, names): (Vec<_>, Vec<_>) = names.into_iter().partition(|name| name.contains('/'));
     let mut targets: BTreeSet<_> =
         partitions.iter().map(|name| parse_partition_name(name)).collect::<Result<_, _>>()?;
+    if all {
+        let hidden = context
+            .client()?
+            .security()
+            .find_hidden_resources(pb::FindHiddenResourcesRequest::default())
+            .await?;
+        if hidden.topics {
+            let message = "--all needs permission to describe every topic";
+            return Err(CommandFailure::new(ErrorCode::Denied, message.to_owned()));
+        }
+    }
     if all || !names.is_empty() {
         let request = context.log_request("Admin/DescribeTopics", pb::DescribeTopicsRequest { names });
         for topic in admin.describe_topics(request).await?.topics {

@@ -206,8 +206,8 @@ fn summary_lines(facts: &Facts, down: &[u32], impact: &OutageImpact) -> Vec<Stri
         }
         0 => "Reads and writes continue.".to_owned(),
         _ if !single_replica.is_empty() && down.is_empty() && !facts.has_broken_link() => format!(
-            "{} had no other replica. If the disk was replaced or quarantined, save its records with altair-cli log \
-             dump, and then use altair-cli partition recover.",
+            "{} had no other replica. If the volume still exists, put it back first. If it is damaged or quarantined, \
+             save its records with altair-cli log dump. Then use altair-cli partition recover.",
             format_list(&single_replica)
         ),
         _ if !single_replica.is_empty() => {
