@@ -548,3 +548,23 @@ async fn only_unordered_local_records_wait_for_a_write_in_flight() {
     assert!(offsets[1] < offsets[3] && offsets[3] < offsets[0] && offsets[0] < offsets[2], "{offsets:?}");
     broker.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn partition_that_always_has_a_record_does_not_starve_the_others() {
+    let broker: TestBroker = crate::support::start().await;
+    broker.topic("busy", 1).await;
+    broker.topic("quiet", 1).await;
+    let api = broker.node.api();
+    let topics = vec!["busy".to_owned(), "quiet".to_owned()];
+    create(api, "jobs", QueueSettingsUpdate { topics, ..QueueSettingsUpdate::default() }).await.unwrap();
+    produce(api, "busy", vec![record("a", "released")]).await;
+    let receive_and_release = async || {
+        let leased = receive(api, "jobs", 1, TEST_TIMEOUT).await.remove(0);
+        settle(api, "jobs", &leased, RequestedSettlement::Release(Duration::ZERO)).await.unwrap();
+        value(&leased)
+    };
+    receive_and_release().await;
+    produce(api, "quiet", vec![record("b", "waiting")]).await;
+    crate::support::poll_until(receive_and_release, |value| value == "waiting").await;
+    broker.stop().await;
+}

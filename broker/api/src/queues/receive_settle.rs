@@ -118,9 +118,8 @@ impl QueueLayer {
                     self.authorize_topics(&context, &image, &current.settings)?;
                 }
                 let mut leaders = self.leaders_of_queue(&image, &queue);
-                // Rotate the leaders, so that a different one is polled first each time.
-                let count = leaders.len().max(1);
-                leaders.rotate_left(self.registry.next_round_robin() % count);
+                let first = self.registry.next_first_leader(leaders.len());
+                leaders.rotate_left(first);
                 // A partition without a leader may still have records, so an empty result is reported as an
                 // error.
                 let mut failure = leaderless_error(&image, &queue);

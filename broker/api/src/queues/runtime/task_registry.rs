@@ -1,7 +1,7 @@
 //! The registry of this broker's queue tasks and the resources that they share.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU16, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use engine::queue::{QueueDefinition, QueueId};
@@ -25,7 +25,7 @@ pub(crate) struct QueueTaskRegistry {
     pub(crate) read_ahead: Arc<BrokerReadAheadBudget>,
     pub(crate) pusher: OnceLock<Arc<dyn WebhookPusher>>,
     pub(crate) tasks: OnceLock<TaskScope>,
-    round_robin: AtomicUsize,
+    leader_rotation: AtomicU16,
     share_members: Mutex<ShareMemberTable>,
 }
 
@@ -48,7 +48,7 @@ impl Default for QueueTaskRegistry {
             )),
             pusher: OnceLock::new(),
             tasks: OnceLock::new(),
-            round_robin: AtomicUsize::new(0),
+            leader_rotation: AtomicU16::new(0),
             share_members: Mutex::default(),
         }
     }
@@ -76,9 +76,11 @@ impl QueueTaskRegistry {
         self.queue_tasks().values().map(|entry| entry.queue.clone()).collect()
     }
 
-    /// Returns the next value of a counter for round-robin selection.
-    pub(crate) fn next_round_robin(&self) -> usize {
-        self.round_robin.fetch_add(1, Ordering::Relaxed)
+    /// Returns which of `count` leaders a receive polls first. All queues share the counter, so it advances by the
+    /// golden ratio: with round robin, a worker that alternates between two queues would always begin at the same leader.
+    pub(crate) fn next_first_leader(&self, count: usize) -> usize {
+        let fraction = self.leader_rotation.fetch_add(0x9E37, Ordering::Relaxed);
+        (usize::from(fraction) * count) >> u16::BITS
     }
 
     /// The task scope for background work on behalf of workers; `None` until [`crate::QueueLayer::serve_queues`]
@@ -90,5 +92,21 @@ impl QueueTaskRegistry {
     /// The webhook sender, if one is installed.
     pub(crate) fn pusher(&self) -> Option<&Arc<dyn WebhookPusher>> {
         self.pusher.get()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_queue_polls_every_leader_first_when_queues_take_turns() {
+        for (queues, leaders) in [(1, 3), (2, 2), (3, 3), (6, 3), (5, 5)] {
+            let registry = QueueTaskRegistry::default();
+            let firsts: Vec<_> = (0..queues * 20).map(|_| registry.next_first_leader(leaders)).collect();
+            for leader in 0..leaders {
+                assert!(firsts.iter().step_by(queues).any(|first| *first == leader), "{queues}: {firsts:?}");
+            }
+        }
     }
 }

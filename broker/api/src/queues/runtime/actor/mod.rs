@@ -191,6 +191,12 @@ impl QueueTask {
         self.workers
             .tick(self.partitions.values_mut().filter_map(|partition| partition.dispatcher.as_mut()), now_ms);
         self.process_cancels();
+        // A request that is answered at once also counts. Otherwise, a worker that always gets records from other
+        // partitions would never cause a read.
+        let is_idle = self.waiters.iter().all(|waiter| waiter.reply.is_closed())
+            && self.ready_watchers.is_empty()
+            && self.delayed_queries.is_empty()
+            && self.cancels.is_empty();
         let is_paused = self.queue.settings.paused.is_some();
         if !is_paused {
             self.serve_waiters(now_ms);
@@ -203,10 +209,6 @@ impl QueueTask {
                 drop(reply.send(self.list_delayed(from, limit)));
             }
         }
-        let is_idle = self.waiters.is_empty()
-            && self.ready_watchers.is_empty()
-            && self.delayed_queries.is_empty()
-            && self.cancels.is_empty();
         if is_idle && self.last_request.elapsed() >= CACHE_IDLE_TIMEOUT {
             self.partitions
                 .values_mut()
@@ -234,6 +236,8 @@ impl QueueTask {
                 partition.has_ack_state = partition.has_ack_state || partition.replica.has_ack_state(id);
                 if !partition.has_ack_state
                     || !is_idle
+                    // Until the next attempt, requests that do not wait skip this partition.
+                    || partition.init_failed
                     || !partition.deferred.is_empty()
                     || partition.has_transferred_leases(id)
                 {
