@@ -96,7 +96,7 @@ async fn incomplete_mirror_is_reported_by_health_and_by_the_failover() {
     wait_for_output(&target, "mirror status m", has_all).await;
     poll_until(async || api.access.task_failures().lasting(), |tasks| has_all(&format!("{tasks:?}"))).await;
     let health = wait_for_output(&target, "cluster health --wait", has_all).await;
-    assert!(health.contains("mirror status m"), "{health}");
+    assert!(health.contains("mirror m: "), "{health}");
 
     target.run("mirror update m --exclude-group jobs --exclude-group hook");
     wait_for_output(&target, "mirror status m", |status| {

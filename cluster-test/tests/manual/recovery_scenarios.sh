@@ -358,7 +358,8 @@ scenario_first_broker_starts_alone() {
   start 2 3
   eventually prints 'formed a cluster of its own' curl -sS 127.0.1.1:8080/api/v1/messages -H 'content-type: application/json' -d '{"topic":"stray","value":"x"}'
   if altair-cli --addr 127.0.1.1:7400 cluster health; then exit 1; fi
-  ALTAIR_ADDR=127.0.1.2:7400 produce 1000 1099
+  prints 'formed a cluster of its own' altair-cli --addr 127.0.1.1:7400 --timeout 2s topic list
+  produce 1000 1099
   stop 1
   mount --bind altair-1/volume "$(data 1)"
   start 1

@@ -88,7 +88,12 @@ impl AccessLayer {
                 Operation::CommitOffsets | Operation::LeaveGroup => self.controller().is_some(),
                 _ => false,
             },
-            WithdrawalCause::NoQuorum | WithdrawalCause::SecondCluster => is_served_without_quorum(operation),
+            WithdrawalCause::NoQuorum => is_served_without_quorum(operation),
+            // Clients of the real cluster know this address, and would conclude that their topics have been deleted.
+            WithdrawalCause::SecondCluster => matches!(
+                operation,
+                Operation::ReadMetrics | Operation::BrokerHealth | Operation::Explain | Operation::ExplainAll
+            ),
         };
         if is_served { Ok(()) } else { Err(self.withdrawal_error(cause)) }
     }

@@ -249,7 +249,7 @@ fn format_recovery(
             )
         }
     };
-    text += &format!("\n  records: up to offset {}", response.end_offset);
+    text += &format!("\n  records: before offset {}", response.end_offset);
     if response.entries_behind > 0 {
         text += &format!(", plus the records of {}", pluralize(response.entries_behind, "later write"));
     }
