@@ -226,7 +226,11 @@ impl TestCluster {
     /// Fails if the broker does not become ready.
     pub async fn restart(&mut self, id: u32) -> Result<()> {
         self.brokers.start(id)?;
-        Ok(self.brokers.wait_ready(id, READY_TIMEOUT).await?)
+        let result = self.brokers.wait_ready(id, READY_TIMEOUT).await;
+        // The logs are deleted with the cluster.
+        let log_of = |id| format!("\nlog of broker {id}:\n{}", self.brokers.log_tail(id));
+        result
+            .map_err(|error| anyhow::anyhow!("{error}{}", self.brokers.ids().map(log_of).collect::<String>()))
     }
 
     /// Returns the resources that the running brokers have used so far.
