@@ -33,3 +33,4 @@ mod security;
 mod serve;
 mod support;
 mod transactions;
+mod unsubscribed_topics;

@@ -77,6 +77,7 @@ impl ErrorHintContext {
                 | GroupSubcommand::Pause { names }
                 | GroupSubcommand::Resume { names },
             ) => names.clone(),
+            Command::Group(GroupSubcommand::DeleteOffsets(args)) => vec![args.name.clone()],
             Command::Group(GroupSubcommand::Seek(args)) => vec![args.name.clone()],
             _ => Vec::new(),
         };

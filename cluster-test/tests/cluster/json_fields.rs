@@ -30,6 +30,7 @@ const COMMANDS: &[&str] = &[
     "group seek g --to earliest --yes",
     "group pause g",
     "group resume g",
+    "group delete-offsets g --topic orders --dry-run",
     "group delete g --yes",
     "broker list",
     "broker describe 1",

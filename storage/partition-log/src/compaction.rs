@@ -125,7 +125,7 @@ impl PartitionLog {
             bounds,
             aborted: by_producer,
             offsets_to_remove: None,
-            segment_bytes: self.config().segment_bytes,
+            segment_bytes: self.compacted_segment_bytes(),
             roll_interval_ms: self.roll_interval_ms(),
             inputs: segments,
             first_ordinals: Vec::new(),

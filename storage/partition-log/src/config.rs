@@ -23,6 +23,8 @@ pub struct LogConfig {
     pub retention_bytes: Option<u64>,
     /// How much of a tiered log stays on the local disk. Default `None`: no segments are uploaded.
     pub local_retention: Option<RetentionLimits>,
+    /// Whether the retention sizes also limit the size of a segment. Default false.
+    pub rolls_by_retention_size: bool,
     /// When the log is busy, batches of at least this size that are durable in a WAL file are referenced
     /// there instead of being written again. Default 4 KiB.
     pub write_once_bytes: usize,
@@ -64,6 +66,7 @@ impl Default for LogConfig {
             retention_ms: None,
             retention_bytes: None,
             local_retention: None,
+            rolls_by_retention_size: false,
             write_once_bytes: 4 << 10,
             wal_usage: WalBytesReferencedByFile::default(),
             cache: OpenSegmentCache::default(),

@@ -39,8 +39,15 @@ const LARGE_SEGMENT_BYTES: u64 = 1 << 30;
 const GAP_OFFSETS_PER_BYTE: u64 = 1 << 16;
 
 /// A segment is rolled once its append times span the retention time divided by this number. Otherwise a slow
-/// trickle of new records would retain old records forever.
+/// trickle of new records would retain old records forever. The retention sizes are divided likewise.
 const ROLLS_PER_RETENTION: u64 = 8;
+/// The smallest segment size that is derived from the retention size.
+const MIN_ROLL_BYTES: u64 = 1 << 20;
+/// The same for the local retention size, which does not bound the number of objects in remote storage.
+const MIN_LOCAL_ROLL_BYTES: u64 = 16 << 20;
+/// Segments grow once a log has this many. That bounds the number of files if writes outpace retention, or if an open
+/// transaction, a mirror or failing uploads hold it back.
+const SEGMENTS_PER_DOUBLING: u64 = 32;
 
 /// The offsets assigned to an appended batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -509,6 +516,32 @@ impl PartitionLog {
         self.config.retention_ms.map(|retention| (retention / ROLLS_PER_RETENTION).max(1))
     }
 
+    /// The segment size that keeps the log close to its retention sizes. Replicas need not agree on it, because the
+    /// leader replicates each new start offset.
+    fn retention_roll_bytes(&self) -> Option<u64> {
+        // A size of 0 is enforced as an age of 0.
+        let fraction = |limit: Option<u64>, min_bytes: u64| {
+            limit.filter(|limit| *limit > 0).map(|limit| (limit / ROLLS_PER_RETENTION).max(min_bytes))
+        };
+        let total = fraction(self.config.retention_bytes, MIN_ROLL_BYTES);
+        let local =
+            fraction(self.config.local_retention.and_then(|local| local.size_bytes), MIN_LOCAL_ROLL_BYTES);
+        total.into_iter().chain(local).min().filter(|_| self.config.rolls_by_retention_size)
+    }
+
+    /// Maximum size of the segments that compaction writes.
+    pub(crate) fn compacted_segment_bytes(&self) -> u64 {
+        self.retention_roll_bytes()
+            .map_or(u64::MAX, |bytes| bytes.max(self.size_bytes() / SEGMENTS_PER_DOUBLING))
+            .min(self.config.segment_bytes)
+    }
+
+    fn exceeds_segment_size(&self, len: u64) -> bool {
+        let growth = || 1_u64 << (self.segment_count() as u64 / SEGMENTS_PER_DOUBLING).min(32);
+        len > self.config.segment_bytes.min(SEGMENT_BYTES_MAX)
+            || self.retention_roll_bytes().is_some_and(|bytes| len > bytes.saturating_mul(growth()))
+    }
+
     /// Returns true if the active segment is due for upload or partly uploaded. Further appends would keep its
     /// uploaded records on the disk.
     fn is_closed_by_tiering(&self, active: &Segment, time_ms: i64) -> bool {
@@ -521,7 +554,7 @@ impl PartitionLog {
     fn is_full(&self, active: &Segment, next: u64, len: u64, age_ms: i64) -> bool {
         let too_old =
             self.roll_interval_ms().is_some_and(|span| u64::try_from(age_ms).is_ok_and(|age| age >= span));
-        let too_large = active.len().saturating_add(len) > self.config.segment_bytes.min(SEGMENT_BYTES_MAX);
+        let too_large = self.exceeds_segment_size(active.len().saturating_add(len));
         let too_many_offsets = next - active.base() > u64::from(u32::MAX);
         let may_roll = || active.len() >= LARGE_SEGMENT_BYTES || self.segment_count() < MAX_SMALL_SEGMENTS;
         // Size estimates assume that a segment's bytes are spread evenly over its offsets, so gaps get their own segments.

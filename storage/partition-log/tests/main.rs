@@ -13,5 +13,6 @@ mod real_files;
 mod resource_exhaustion;
 mod segment_extension;
 mod segment_limit;
+mod size_retention;
 mod tiering;
 mod write_once;

@@ -1,12 +1,12 @@
 //! Committed offsets: commit, fetch, delete.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use engine::group::{
-    COMMIT_METADATA_BYTES_MAX, CommitterIdentity, GroupCommand, KafkaCommitCommand, OffsetAndMetadata,
-    OffsetCommitCommand, PartitionOffsetCommit,
+    COMMIT_METADATA_BYTES_MAX, CommitterIdentity, GroupCommand, GroupWithOffsets, KafkaCommitCommand,
+    OffsetAndMetadata, OffsetCommitCommand, PartitionOffsetCommit,
 };
 use engine::metadata::image::MetadataImage;
 use engine::security::{AclOperation, ResourceKind};
@@ -18,6 +18,7 @@ use wire::ids::{
     GroupId, LeaderEpoch, MemberEpoch, MemberId, Offset, TopicId, TopicIdPartition, TopicPartition,
 };
 
+use crate::groups::consumed_topics::consumed_topics;
 use crate::groups::leader_offset_ranges::{OffsetRangeQuery, PartitionOffsetRange};
 use crate::groups::{ConsumerGroupLayer, MemberIdentity, member_assignment_view, validate};
 use crate::{Operation, RequestContext};
@@ -394,7 +395,7 @@ impl ConsumerGroupLayer {
             });
             let mut offsets: Vec<CommittedOffset> = offsets.map(to_response).collect();
             if request.for_kafka_client && entry.member_count() > 0 {
-                self.fill_new_partition_offsets(&image, &group, &mut offsets, deadline).await?;
+                self.fill_new_partition_offsets(&image, &group, &entry, &mut offsets, deadline).await?;
             }
             Ok(offsets)
         })
@@ -407,12 +408,18 @@ impl ConsumerGroupLayer {
         &self,
         image: &MetadataImage,
         group: &GroupId,
+        entry: &GroupWithOffsets,
         offsets: &mut [CommittedOffset],
         deadline: Instant,
     ) -> Result<(), ApiError> {
+        // Monitoring tools ask every group for every topic, and take any offset as a sign of consumption.
+        let consumed = LazyLock::new(|| consumed_topics(image, entry));
+        let is_consumed =
+            |topic: &str| consumed.as_ref().is_none_or(|topics| image.is_subscribed(topics, topic));
         let is_new_partition = |tp: &TopicPartition| {
             validate::resolve_partition(image, tp).is_ok_and(|partition_id| {
-                image.is_new_partition(group, partition_id, &self.access.deps().config.groups)
+                (entry.offsets.contains_key(&partition_id.topic) || is_consumed(&tp.topic))
+                    && image.is_new_partition(group, partition_id, &self.access.deps().config.groups)
             })
         };
         let mut unset: Vec<&mut CommittedOffset> = offsets

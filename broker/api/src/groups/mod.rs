@@ -5,6 +5,7 @@
 //! frontends.
 
 pub(crate) mod committed_offsets;
+mod consumed_topics;
 mod describe;
 mod describe_classic_members;
 mod description_types;
@@ -42,6 +43,7 @@ pub use committed_offsets::{
     RejectedCommit,
 };
 pub(crate) use committed_offsets::{OffsetCommitProtocol, native_committer, resolve_commit};
+pub(crate) use consumed_topics::unsubscribed_topics;
 pub(crate) use describe::group_topics;
 pub use describe::{DescribeGroupResult, DescribeGroupsRequest, GroupDescriptions, GroupListQuery};
 pub use description_types::{

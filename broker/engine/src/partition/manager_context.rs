@@ -211,6 +211,8 @@ impl PartitionManagerContext {
             write_once_bytes: usize::try_from(write_once_bytes).unwrap_or(usize::MAX),
             tail_cache_bytes: TAIL_BYTES_MAX,
             tail_budget: self.tail_budget.clone(),
+            rolls_by_retention_size: self.metadata.image().feature_level
+                >= feature_level::RETENTION_SIZE_ROLLS,
             opens_with_damage: self.metadata.image().feature_level >= feature_level::SCRUB,
             ..LogConfig::default()
         }

@@ -85,6 +85,9 @@ pub(crate) enum GroupSubcommand {
         #[arg(long)]
         dry_run: bool,
     },
+    /// Delete a consumer group's offsets in topics that it no longer reads
+    #[command(after_help = "Example: altair-cli group delete-offsets billing --topic clicks --dry-run")]
+    DeleteOffsets(DeleteOffsetsArgs),
     /// Pause consumption. Group members keep their partitions, and queue workers keep the records that they
     /// have already received
     #[command(after_help = "Example: altair-cli group pause billing")]
@@ -151,6 +154,23 @@ pub(crate) struct QueueUpdateArgs {
     #[command(flatten)]
     pub(crate) rules: DeliveryPolicyArgs,
     /// Validate the request without changing anything
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct DeleteOffsetsArgs {
+    /// Group ID
+    #[arg(add = ArgValueCompleter::new(completion_candidates::groups))]
+    pub(crate) name: String,
+    /// Topics to which no member subscribes, separated by commas
+    #[arg(long, value_name = "TOPIC", required = true, value_delimiter = ',')]
+    #[arg(value_parser = NonEmptyStringValueParser::new(), add = ArgValueCompleter::new(completion_candidates::topics))]
+    pub(crate) topic: Vec<String>,
+    /// Do not ask for confirmation
+    #[arg(long, short = 'y')]
+    pub(crate) yes: bool,
+    /// Only show the offsets; delete nothing
     #[arg(long)]
     pub(crate) dry_run: bool,
 }

@@ -21,7 +21,43 @@ const LOSS_RECENT_MS: i64 = 3_600_000;
 pub(super) fn diagnose(facts: &Facts, name: &str, lag_threshold_ms: u64) -> RuleFindings {
     let Some(group) = facts.groups.get(name) else { return RuleFindings::default() };
     let mut findings = RuleFindings { lines: vec![lag_summary(group)], ..RuleFindings::default() };
-    findings = findings.merge(records_lost_to_retention(facts, name, group));
+    if group.unsubscribed_topics.is_empty() {
+        return findings.merge(diagnose_consumers(facts, name, group, lag_threshold_ms));
+    }
+    let topics = group.unsubscribed_topics.iter();
+    findings
+        .causes
+        .extend(topics.filter_map(|topic| unsubscribed_topic(name, group, topic, lag_threshold_ms)));
+    let mut subscribed = group.clone();
+    subscribed.partitions.retain(|partition, _| !group.unsubscribed_topics.contains(topic_of(partition)));
+    findings.merge(diagnose_consumers(facts, name, &subscribed, lag_threshold_ms))
+}
+
+/// The application may have dropped the topic, or all of its consumers may be down. Only the operator knows which.
+fn unsubscribed_topic(name: &str, group: &Group, topic: &str, lag_threshold_ms: u64) -> Option<Cause> {
+    let (mut lag, mut removed, mut is_lagging) = (0, 0, false);
+    for (_, progress) in group.partitions.iter().filter(|(partition, _)| topic_of(partition) == topic) {
+        lag += progress.lag;
+        removed += progress.removed;
+        is_lagging |= progress.lag > 0 && progress.lag_ms >= lag_threshold_ms;
+    }
+    if !is_lagging && removed == 0 {
+        return None;
+    }
+    let text =
+        format!("no member of {name} subscribes to {topic}, where its lag is {}", pluralize(lag, "record"));
+    let mut effects =
+        vec!["the lag remains until a member subscribes to the topic, or you delete the offsets".to_owned()];
+    if removed > 0 {
+        effects.push(format!("{} expired unread", pluralize(removed, "record")));
+    }
+    let next =
+        format!("altair-cli group delete-offsets {} --topic {}", shell_quote(name), shell_quote(topic));
+    Some(Cause::new(Code::TopicUnsubscribed, text).effects(effects).with_next_command(next))
+}
+
+fn diagnose_consumers(facts: &Facts, name: &str, group: &Group, lag_threshold_ms: u64) -> RuleFindings {
+    let mut findings = records_lost_to_retention(facts, name, group);
     let partitions: BTreeSet<&str> = group.partitions.keys().map(String::as_str).collect();
     let is_unknown = group.partitions.values().any(|progress| progress.error.is_some());
     findings.causes.extend(outage::consumer_cause(facts, &partitions, is_unknown));

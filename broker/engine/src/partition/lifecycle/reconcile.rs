@@ -31,6 +31,7 @@ use super::{
     corrupt_replica_replacement, group_initialization, open_replica, retired_replica_cleanup,
     unclean_recovery, unclean_start,
 };
+use crate::metadata::feature_level;
 use crate::metadata::image::{DesiredLocalReplica, MetadataImage};
 use crate::partition::manager_context::{PartitionManagerContext, RetiredReplica};
 use crate::partition::replica::Replica;
@@ -167,6 +168,7 @@ impl ReplicaReconcilerState {
         let lost_below = |image: &MetadataImage| image.broker(shared.broker).map(|broker| broker.lost_below);
         Instant::now() < self.next_full_pass
             && lost_below(previous) == lost_below(image)
+            && previous.feature_level == image.feature_level
             && !image.predates_recovery(previous.next_replica)
     }
 }
@@ -272,12 +274,16 @@ fn apply_topic_config(replica: &Replica, local: &DesiredLocalReplica) {
     }
     let (config, cleanup) = (local.topic.replica_config(), local.topic.cleanup_policy());
     let is_tiering_changed = core.log.lock().log.config().local_retention != local_retention(&local.topic);
+    let rolls_by_retention_size = core.metadata.image().feature_level >= feature_level::RETENTION_SIZE_ROLLS;
+    let is_rolling_changed = core.log.lock().log.config().rolls_by_retention_size != rolls_by_retention_size;
     if was_undeleted
+        || is_rolling_changed
         || is_tiering_changed
         || **core.config.load() != config
         || **core.cleanup.load() != cleanup
     {
-        core.log.lock().log.configure(log_config(&local.topic, core.base_log_config.clone()));
+        let base = LogConfig { rolls_by_retention_size, ..core.base_log_config.clone() };
+        core.log.lock().log.configure(log_config(&local.topic, base));
         core.config.store(Arc::new(config));
         core.cleanup.store(Arc::new(cleanup));
         tracing::info!(partition = %replica.name(), "applied new topic configuration");

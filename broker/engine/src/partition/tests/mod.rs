@@ -14,6 +14,7 @@ mod resource_exhaustion;
 mod rolled_back_disk;
 mod scripted_store;
 mod scrub;
+mod size_retention;
 mod snapshot_faults;
 mod stale_data_dir;
 mod stale_read_index_responses;

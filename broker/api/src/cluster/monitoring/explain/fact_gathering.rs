@@ -23,6 +23,7 @@ use crate::cluster::broker_status::BrokerStatusOutcome;
 use crate::cluster::monitoring::timeseries::{TimeSeriesScope, sum_series};
 use crate::cluster::partition_growth::suspended_topics;
 use crate::cluster::status::ClusterAssessment;
+use crate::groups::unsubscribed_topics;
 use crate::{Api, DescribeGroupsRequest, GroupDescription, QueueDescription, RequestContext};
 
 /// Timeout for each round of requests.
@@ -186,6 +187,8 @@ impl Api {
         for (name, group) in &mut facts_by_group {
             let entry = image.consumer_groups.get(&wire::ids::GroupId(name.clone()));
             group.emptied_ms = entry.map(|entry| entry.group.idle_since_ms);
+            group.unsubscribed_topics =
+                entry.map(|entry| unsubscribed_topics(image, entry)).unwrap_or_default();
             let events = self.0.time_series.events(&TimeSeriesScope::Group(name.clone())).into_iter();
             let member_events = events.filter(|event| !event.client.is_empty());
             group.moves = member_events
