@@ -16,10 +16,10 @@ calls! {
     Mirrors, |api, context|
 
     create_mirror(pb::CreateMirrorRequest as request) -> pb::Mirror within SOURCE_TIMEOUT {
-        mirror_to_proto(api.mirrors.create_mirror(&context, creation_from_proto(request)?).await?)
+        mirror_to_proto(api.mirrors.create_mirror(&context, creation_from_proto(request, None)?).await?)
     }
     preview_mirror(pb::CreateMirrorRequest as request) -> pb::Mirror within SOURCE_TIMEOUT {
-        mirror_to_proto(api.mirrors.preview_mirror(&context, creation_from_proto(request)?).await?)
+        mirror_to_proto(api.mirrors.preview_mirror(&context, creation_from_proto(request, None)?).await?)
     }
     list_mirrors(pb::ListMirrorsRequest {}) -> pb::ListMirrorsResponse within DEFAULT_METADATA_TIMEOUT {
         let mirrors = api.mirrors.list_mirrors(&context).await?;
@@ -28,11 +28,21 @@ calls! {
     describe_mirror(pb::MirrorRequest { name }) -> pb::Mirror within DEFAULT_METADATA_TIMEOUT {
         mirror_to_proto(api.mirrors.mirror_status(&context, name).await?)
     }
-    update_mirror(pb::UpdateMirrorRequest { name, from, topics, security, schemas, users, exclude_groups, include_groups })
+    update_mirror(pb::UpdateMirrorRequest as request) -> pb::Mirror within SOURCE_TIMEOUT {
+        mirror_to_proto(api.mirrors.update_mirror(&context, update_from_proto(request, None)?).await?)
+    }
+    create_mirror_with_certificate(pb::CreateMirrorWithCertificateRequest { mirror, certificate, preview })
         -> pb::Mirror within SOURCE_TIMEOUT {
-        let [from, topics] = [from, topics].map(|list| Some(list).filter(|list| !list.is_empty()));
-        let update = security_from_proto(security).into_update(name, from, topics)?;
-        let update = api::UpdateMirrorRequest { schemas, users, exclude_groups, include_groups, ..update };
+        let request = creation_from_proto(mirror.unwrap_or_default(), certificate)?;
+        mirror_to_proto(match preview {
+            true => api.mirrors.preview_mirror(&context, request).await?,
+            false => api.mirrors.create_mirror(&context, request).await?,
+        })
+    }
+    update_mirror_credentials(pb::UpdateMirrorCredentialsRequest { update, certificate, clear_credentials })
+        -> pb::Mirror within SOURCE_TIMEOUT {
+        let update = update_from_proto(update.unwrap_or_default(), certificate)?;
+        let update = api::UpdateMirrorRequest { clear_credentials, ..update };
         mirror_to_proto(api.mirrors.update_mirror(&context, update).await?)
     }
     pause_mirror(pb::MirrorRequest { name }) -> pb::Mirror within DEFAULT_METADATA_TIMEOUT {
@@ -73,7 +83,10 @@ calls! {
     }
 }
 
-fn creation_from_proto(request: pb::CreateMirrorRequest) -> Result<CreateMirrorRequest, ApiError> {
+fn creation_from_proto(
+    request: pb::CreateMirrorRequest,
+    certificate: Option<pb::SourceCertificate>,
+) -> Result<CreateMirrorRequest, ApiError> {
     let pb::CreateMirrorRequest {
         name,
         from,
@@ -84,14 +97,37 @@ fn creation_from_proto(request: pb::CreateMirrorRequest) -> Result<CreateMirrorR
         security,
         users,
     } = request;
-    let source = security_from_proto(security).into_source(&from)?;
+    let source = security_from_proto(security, certificate).into_source(&from)?;
     let spec = MirrorSpec { source, topics, schemas, replication_factor: replication_factor.unwrap_or(0) };
     Ok(CreateMirrorRequest { name, spec, failback, users })
 }
 
-fn security_from_proto(security: Option<pb::SourceSecurity>) -> SourceSecurity {
+fn update_from_proto(
+    request: pb::UpdateMirrorRequest,
+    certificate: Option<pb::SourceCertificate>,
+) -> Result<api::UpdateMirrorRequest, ApiError> {
+    let pb::UpdateMirrorRequest {
+        name,
+        from,
+        topics,
+        security,
+        schemas,
+        users,
+        exclude_groups,
+        include_groups,
+    } = request;
+    let [from, topics] = [from, topics].map(|list| Some(list).filter(|list| !list.is_empty()));
+    let update = security_from_proto(security, certificate).into_update(name, from, topics)?;
+    Ok(api::UpdateMirrorRequest { schemas, users, exclude_groups, include_groups, ..update })
+}
+
+fn security_from_proto(
+    security: Option<pb::SourceSecurity>,
+    certificate: Option<pb::SourceCertificate>,
+) -> SourceSecurity {
     let pb::SourceSecurity { user, password, token, mechanism, tls, ca } = security.unwrap_or_default();
-    SourceSecurity { user, password, token, mechanism, tls, ca }
+    let (cert, key) = certificate.map(|pb::SourceCertificate { cert, key }| (cert, key)).unzip();
+    SourceSecurity { user, password, token, mechanism, tls, ca, cert, key }
 }
 
 fn mirror_to_proto(mirror: MirrorStatus) -> pb::Mirror {

@@ -1,15 +1,19 @@
 //! One connection to a Kafka broker, with one request in flight at a time.
 
 use std::io;
+use std::time::Duration;
 
 use engine::runtime::BoxStream;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::time::timeout;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
 use super::requests::{ClientRequest, check_error_code, decode_response, encode_request};
 use kafka_server::apis::api_versions::{self, ApiVersion};
 
+/// Timeout for reading a TLS alert after a failed write.
+const ALERT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum size of a response.
 const RESPONSE_BYTES_MAX: u32 = 64 << 20;
 /// Maximum size of a response buffer before any of its bytes have arrived.
@@ -82,8 +86,15 @@ impl KafkaConnection {
     }
 
     async fn exchange_frames(&mut self, request: &[u8]) -> io::Result<Vec<u8>> {
-        self.stream.write_all(request).await?;
-        self.stream.flush().await?;
+        let send = async {
+            self.stream.write_all(request).await?;
+            self.stream.flush().await
+        };
+        if let Err(error) = send.await {
+            // A broker that rejects the client certificate sends a TLS alert before it closes the connection.
+            let alert = timeout(ALERT_TIMEOUT, self.stream.read_u8()).await.ok().and_then(Result::err);
+            return Err(alert.filter(|alert| alert.kind() == io::ErrorKind::InvalidData).unwrap_or(error));
+        }
         let length = self.stream.read_u32().await?;
         if length > RESPONSE_BYTES_MAX {
             return Err(io::Error::other(

@@ -3,14 +3,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use engine::metadata::mirror::ClientCertificate;
 use engine::runtime::{BoxStream, Env};
-use mirror::SourceConfig;
+use mirror::{SourceConfig, explain_tls_alert};
 use outbound_http::TrustStore;
 use tokio::sync::OnceCell;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::pki_types::pem::PemObject as _;
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};
+use tokio_rustls::rustls::sign::SingleCertAndKey;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
@@ -27,6 +29,7 @@ pub(super) struct KafkaConnector {
     env: Env,
     /// `None` without TLS. The cell is empty until the system's root certificates have been loaded.
     tls: Option<OnceCell<TlsConnector>>,
+    certificate: Option<ClientCertificate>,
     login: Option<SaslLogin>,
 }
 
@@ -36,13 +39,18 @@ impl KafkaConnector {
         let tls = match &config.ca_pem {
             Some(pem) => {
                 let roots = TrustStore::new(CertificateDer::pem_slice_iter(pem.as_bytes()).flatten());
-                Some(OnceCell::from(build_tls_connector(roots, "the source CA file")?))
+                Some(OnceCell::from(build_tls_connector(
+                    roots,
+                    "the source CA file",
+                    config.certificate.as_ref(),
+                )?))
             }
             None => config.tls.then(OnceCell::new),
         };
         Ok(Self {
             env: env.clone(),
             tls,
+            certificate: config.certificate.clone(),
             login: config.credentials.as_ref().map(SaslLogin::new).transpose()?,
         })
     }
@@ -64,14 +72,16 @@ impl KafkaConnector {
             Ok(connection)
         };
         let result = timeout(SETUP_TIMEOUT, Box::pin(setup)).await;
-        result.unwrap_or_else(|_| Err(connect_error(address, &"the handshake timed out")))
+        result
+            .unwrap_or_else(|_| Err(connect_error(address, &"the handshake timed out")))
+            .map_err(|error| explain_tls_alert(error, self.certificate.is_some()))
     }
 
     async fn secure(&self, address: &str, stream: BoxStream) -> Result<BoxStream, ApiError> {
         let Some(tls) = &self.tls else { return Ok(stream) };
         let load_system_roots = || async {
             let roots = self.env.io.run(TrustStore::from_system).await;
-            build_tls_connector(roots, "the broker's system trust store")
+            build_tls_connector(roots, "the broker's system trust store", self.certificate.as_ref())
         };
         let connector = tls.get_or_try_init(load_system_roots).await?;
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
@@ -86,7 +96,11 @@ impl KafkaConnector {
     }
 }
 
-fn build_tls_connector(roots: TrustStore, origin: &str) -> Result<TlsConnector, ApiError> {
+fn build_tls_connector(
+    roots: TrustStore,
+    origin: &str,
+    certificate: Option<&ClientCertificate>,
+) -> Result<TlsConnector, ApiError> {
     if roots.is_empty() {
         return Err(ApiError::new(
             ErrorCode::InvalidRequest,
@@ -94,9 +108,12 @@ fn build_tls_connector(roots: TrustStore, origin: &str) -> Result<TlsConnector, 
         )
         .reason("provide the certificate of the source's CA in PEM format"));
     }
-    let config = roots
+    let mut config = roots
         .into_tls_config()
         .map_err(|error| ApiError::new(ErrorCode::Internal, format!("failed to configure TLS: {error}")))?;
+    if let Some(certificate) = certificate {
+        config.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(certificate.to_certified_key()?));
+    }
     Ok(TlsConnector::from(Arc::new(config)))
 }
 

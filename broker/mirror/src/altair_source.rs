@@ -11,6 +11,8 @@ use engine::metadata::topic::setting_table::find_setting;
 use engine::runtime::{Env, Net};
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, join_all, try_join};
+use tokio::io::AsyncReadExt as _;
+use tokio::time::timeout;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{PartitionIndex, TopicPartition};
@@ -20,6 +22,7 @@ use wire::pb::partition_offset_query::At;
 use crate::source::{
     FetchPosition, FetchedPartition, GroupOffsetQuery, Source, SourceConfig, SourceCredentials, SourceFetch,
     SourceGroup, SourceGroupOffset, SourceMetadata, SourceResult, SourceTopic, SourceTopicSettings,
+    explain_tls_alert,
 };
 
 /// Long enough for a TLS handshake between continents.
@@ -33,6 +36,8 @@ pub(crate) struct AltairSource {
     patterns: Vec<String>,
     /// The highest schema ID that a fetch response has reported.
     last_schema_id: AtomicU32,
+    /// The TLS transport and the bootstrap addresses, if the mirror has a client certificate.
+    certificate_probe: Option<(Arc<dyn Connect>, Vec<String>)>,
 }
 
 impl AltairSource {
@@ -51,8 +56,14 @@ impl AltairSource {
             ..ClientConfig::new(config.addresses.clone())
         };
         if config.tls {
-            client = client.tls(config.ca_pem.clone().map_or_else(Tls::from_system_roots, Tls::from_ca_pem));
+            let tls = config.ca_pem.clone().map_or_else(Tls::from_system_roots, Tls::from_ca_pem);
+            client = client.tls(match config.certificate.clone() {
+                Some(certificate) => tls.with_client_cert(certificate.chain.0, certificate.key.0),
+                None => tls,
+            });
         }
+        let certificate_probe =
+            config.certificate.is_some().then(|| (client.connect.clone(), config.addresses.clone()));
         let client = match &config.credentials {
             Some(SourceCredentials::Password { user, password, .. }) => {
                 client.login(Login::password(user, password))
@@ -61,7 +72,27 @@ impl AltairSource {
             None => client,
         };
         let client = Client::start(client).map_err(ClientError::into_api)?;
-        Ok(Self { client, patterns, last_schema_id: AtomicU32::new(0) })
+        Ok(Self { client, patterns, last_schema_id: AtomicU32::new(0), certificate_probe })
+    }
+
+    /// Replaces the text of `error` if the source rejects the client certificate. In TLS 1.3, the alert arrives
+    /// after the client's handshake, and HTTP/2 reports only a lost connection.
+    async fn explain_failure(&self, error: ApiError) -> ApiError {
+        let Some((transport, addresses)) = &self.certificate_probe else { return error };
+        let mut probes = Vec::new();
+        for address in addresses {
+            let first_byte = async move { transport.connect(address).await?.read_u8().await };
+            probes.push(timeout(Duration::from_millis(CONNECT_TIMEOUT_MS.into()), first_byte));
+        }
+        for (result, address) in join_all(probes).await.into_iter().zip(addresses) {
+            if let Ok(Err(cause)) = result
+                && cause.kind() == io::ErrorKind::InvalidData
+            {
+                let message = format!("the TLS handshake with {address} failed: {cause}");
+                return explain_tls_alert(ApiError::new(error.code, message), true);
+            }
+        }
+        error
     }
 
     /// Lists the mirror's topics with their origins.
@@ -71,7 +102,10 @@ impl AltairSource {
     ) -> Result<pb::DescribeSourceResponse, ApiError> {
         let request = pb::DescribeSourceRequest { patterns: self.patterns.clone(), with_copied_ends };
         let admin = self.client.mirrors();
-        let mut described = admin.describe_source(request).boxed().await.map_err(ClientError::into_api)?;
+        let mut described = match admin.describe_source(request).boxed().await {
+            Ok(described) => described,
+            Err(error) => return Err(self.explain_failure(error.into_api()).boxed().await),
+        };
         if described.topics.iter().any(|info| info.sealed.is_none()) {
             let listed = admin.list_read_only_topics(pb::ListReadOnlyTopicsRequest {}).boxed().await;
             let mut sealed = listed.map_err(ClientError::into_api)?.topics;

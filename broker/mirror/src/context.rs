@@ -42,8 +42,8 @@ pub(crate) struct SourceClient {
 impl SourceClient {
     pub(crate) fn open(spec: &MirrorSpec, env: &Env, open_kafka: OpenSource) -> Result<Self, ApiError> {
         let source = &spec.source;
-        let credentials = match &source.credentials {
-            api::SourceCredentials::None => None,
+        let credentials = match source.credentials.login() {
+            api::SourceCredentials::None | api::SourceCredentials::Certificate(..) => None,
             api::SourceCredentials::Token(token) => Some(SourceCredentials::Token(token.0.clone())),
             api::SourceCredentials::Password { user, password, mechanism } => {
                 Some(SourceCredentials::Password {
@@ -54,7 +54,9 @@ impl SourceClient {
             }
         };
         let (tls, ca_pem) = (source.tls || source.ca_pem.is_some(), source.ca_pem.clone());
-        let config = SourceConfig { addresses: source.addresses.clone(), credentials, tls, ca_pem };
+        let certificate = source.credentials.certificate().cloned();
+        let config =
+            SourceConfig { addresses: source.addresses.clone(), credentials, tls, ca_pem, certificate };
         if source.kind == SourceKind::Kafka {
             return Ok(Self { reader: open_kafka(&config, env)?, altair: None });
         }

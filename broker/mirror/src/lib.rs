@@ -41,5 +41,5 @@ pub use service::MirrorService;
 pub use source::{
     FetchPosition, FetchedPartition, GroupOffsetQuery, OpenSource, Source, SourceConfig, SourceCredentials,
     SourceFetch, SourceGroup, SourceGroupOffset, SourceMetadata, SourceResult, SourceTopic,
-    SourceTopicSettings,
+    SourceTopicSettings, explain_tls_alert,
 };

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use engine::metadata::mirror::ClientCertificate;
 use engine::runtime::Env;
 use futures::future::BoxFuture;
 use wire::api_error::ApiError;
@@ -59,6 +60,23 @@ pub struct SourceConfig {
     pub tls: bool,
     /// The trusted CA certificates in PEM format. `None` selects the system's trust store.
     pub ca_pem: Option<String>,
+    /// The client certificate for TLS connections.
+    pub certificate: Option<ClientCertificate>,
+}
+
+/// Adds advice to an error whose message has a TLS alert with which servers reject a client's certificate.
+#[must_use]
+pub fn explain_tls_alert(error: ApiError, has_certificate: bool) -> ApiError {
+    const ALERTS: [&str; 4] = ["Certificate", "UnknownCA", "DecryptError", "AccessDenied"];
+    let alert = error.message.split_once("received fatal alert").map_or("", |(_, alert)| alert);
+    match (ALERTS.iter().any(|name| alert.contains(name)), has_certificate) {
+        (false, _) => error,
+        (true, false) => error.reason("the source requires a client certificate"),
+        (true, true) => error.reason(
+            "the source rejected the client certificate; check that it has not expired, that the source \
+             trusts its CA, and that it includes the intermediate CAs",
+        ),
+    }
 }
 
 /// The credentials for a source cluster. Does not implement `Debug`, so that they cannot be logged.

@@ -23,6 +23,10 @@ calls! {
     describe_mirror(MirrorRequest) -> Mirror, Always;
     /// Changes the source addresses, the topic list or the security settings of a mirror.
     update_mirror(UpdateMirrorRequest) -> Mirror, Deduplicated, |_| SOURCE_TIMEOUT;
+    /// Creates or previews a mirror that authenticates with a client certificate.
+    create_mirror_with_certificate(CreateMirrorWithCertificateRequest) -> Mirror, IfDefinite, |_| SOURCE_TIMEOUT;
+    /// Updates a mirror, and in the same step sets its client certificate or removes credentials.
+    update_mirror_credentials(UpdateMirrorCredentialsRequest) -> Mirror, Deduplicated, |_| SOURCE_TIMEOUT;
     /// Stops copying until the mirror is resumed.
     pause_mirror(MirrorRequest) -> Mirror, Deduplicated;
     /// Resumes a paused mirror.

@@ -25,6 +25,7 @@ from harness.report import reporting_failure
 from migration_clusters import (
     ALTAIR,
     KAFKA,
+    MTLS_KAFKA,
     PASSWORD,
     SECURE_KAFKA,
     TIMEOUT_S,
@@ -38,6 +39,7 @@ from migration_workload import COMPACTED, PARTITIONS, TOPIC_CONFIGS, Group, Prod
 TOPICS = list(TOPIC_CONFIGS)
 LOGIN = "--source-user mirror --source-password-file password.txt"
 TLS = "--source-ca kafka-ca.crt"
+CERTIFICATE = "--source-cert {0}/mirror.crt --source-key {0}/mirror.key"
 
 
 def expect_equal(description: str, actual: object, expected: object) -> None:
@@ -119,6 +121,8 @@ class Migration:
             (f"{SECURE_KAFKA} {LOGIN}", "requires TLS"),
             (f"{SECURE_KAFKA} {LOGIN} --source-ca other-ca/ca.crt", "TLS handshake"),
             (f"{KAFKA} {LOGIN}", "does not use SASL"),
+            (f"{MTLS_KAFKA} {TLS}", "requires a client certificate"),
+            (f"{MTLS_KAFKA} {TLS} {CERTIFICATE.format('other-ca')}", "rejected the client certificate"),
             (ALTAIR, "itself"),
         ]:
             result = self.altair.run(f"mirror create bad --topic orders --from kafka://{source}")
@@ -161,8 +165,11 @@ class Migration:
             try:
                 self.guide.run("Start the mirror")
                 wait_for_progress()
+                update = "mirror update old --clear-credentials --from kafka://"
+                self.altair.cli(f"{update}{MTLS_KAFKA} {CERTIFICATE.format('certs')}")
+                wait_for_progress()
                 for mechanism in ("PLAIN", "SCRAM-SHA-256"):
-                    self.altair.cli(f"mirror update old {LOGIN} --source-mechanism {mechanism}")
+                    self.altair.cli(f"{update}{SECURE_KAFKA} {LOGIN} --source-mechanism {mechanism}")
                     wait_for_progress()
                 for broker in (1, 2) if kill_brokers else ():
                     self.altair.kill(broker)

@@ -19,6 +19,8 @@ KAFKA = "127.0.0.1:19092"
 """Kafka's listener without authentication, which the test's own clients use."""
 SECURE_KAFKA = "localhost:19292"
 """Kafka's SASL_SSL listener."""
+MTLS_KAFKA = "localhost:19392"
+"""Kafka's SSL listener, which requires a client certificate."""
 ALTAIR = "127.0.0.1:9092"
 PASSWORD = "correct-horse"
 
@@ -26,7 +28,7 @@ wait_until = partial(wait.wait_until, timeout_secs=TIMEOUT_S, backoff_secs=0.3)
 
 
 class KafkaCluster:
-    """Apache Kafka with a second listener that requires TLS and SASL."""
+    """Apache Kafka with two more listeners: one requires TLS and SASL, the other a client certificate."""
 
     def __init__(self, installation: Path, directory: Path, brokers: int) -> None:
         """Write the configuration, and the files that the guide's commands expect in `directory`."""
@@ -37,6 +39,8 @@ class KafkaCluster:
         certs = directory / "certs"
         for authority in (certs, directory / "other-ca"):
             command = ["altair", "certs", "create", "--out", str(authority), "--host", "localhost"]
+            subprocess.run(command, check=True, capture_output=True)
+            command = ["altair", "certs", "user", "mirror", "--out", str(authority)]
             subprocess.run(command, check=True, capture_output=True)
         keystore = certs / "keystore.pem"
         keystore.write_text((certs / "broker.key").read_text() + (certs / "broker.crt").read_text())
@@ -49,9 +53,10 @@ class KafkaCluster:
             f'sasl.jaas.config={plain} username="admin" password="{PASSWORD}";\n'
             "ssl.truststore.type=PEM\nssl.truststore.location=kafka-ca.crt\n"
         )
-        protocols = "PLAINTEXT:PLAINTEXT,SASL_SSL:SASL_SSL,CONTROLLER:PLAINTEXT"
+        protocols = "PLAINTEXT:PLAINTEXT,SASL_SSL:SASL_SSL,SSL:SSL,CONTROLLER:PLAINTEXT"
         for index in range(brokers):
             listeners = f"PLAINTEXT://127.0.0.1:{19092 + index},SASL_SSL://localhost:{19292 + index}"
+            listeners += f",SSL://localhost:{19392 + index}"
             users = f'user_admin="{PASSWORD}" user_mirror="{PASSWORD}"'
             settings = {
                 "listeners": f"{listeners},CONTROLLER://127.0.0.1:{19192 + index}",
@@ -63,6 +68,10 @@ class KafkaCluster:
                 "listener.name.sasl_ssl.scram-sha-512.sasl.jaas.config": scram,
                 "ssl.keystore.type": "PEM",
                 "ssl.keystore.location": keystore,
+                "listener.name.ssl.ssl.client.auth": "required",
+                "ssl.truststore.type": "PEM",
+                "ssl.truststore.location": certs / "ca.crt",
+                "ssl.principal.mapping.rules": "RULE:^CN=([^,]+).*$/$1/",
                 "super.users": "User:ANONYMOUS;User:admin",
                 # Sessions expire several times during a migration.
                 "connections.max.reauth.ms": 10_000,

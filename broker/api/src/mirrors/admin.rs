@@ -8,8 +8,8 @@ use engine::metadata::command_error::MetadataCommandError;
 use engine::metadata::feature_level;
 use engine::metadata::image::MetadataImage;
 use engine::metadata::mirror::{
-    Mirror, MirrorChange, MirrorCommand, MirrorId, MirrorSpec, MirrorState, MirrorTopicState,
-    SourceCredentials, SourceKind,
+    ClientCertificate, Mirror, MirrorChange, MirrorCommand, MirrorId, MirrorSpec, MirrorState,
+    MirrorTopicState, SourceCredentials, SourceKind,
 };
 use engine::metadata::placement::eligible_brokers::max_replication_factor;
 use engine::security::CLUSTER_RESOURCE;
@@ -60,8 +60,12 @@ pub struct UpdateMirrorRequest {
     pub topics: Option<Vec<String>>,
     /// The addresses of the source, as `host:port`.
     pub addresses: Option<Vec<String>>,
-    /// The credentials.
+    /// The password or token.
     pub credentials: Option<SourceCredentials>,
+    /// The client certificate.
+    pub certificate: Option<ClientCertificate>,
+    /// Removes the stored password, token and client certificate, so that only those in this request remain.
+    pub clear_credentials: bool,
     /// Whether connections use TLS.
     pub tls: Option<bool>,
     /// The CA certificates. The empty string removes them.
@@ -129,6 +133,7 @@ impl MirrorLayer {
                 ));
             }
             self.require_support(deadline).await?;
+            self.check_certificate(spec.source.credentials.certificate(), deadline).await?;
             self.access.deps().metadata.refresh(deadline).await?;
             let (image, rf) = (self.image(), spec.replication_factor);
             if image.mirrors.get(&name).is_some() {
@@ -231,9 +236,11 @@ impl MirrorLayer {
                     .require_feature_level(feature_level::MIRROR_EXCLUSIONS, message, deadline)
                     .await?;
             }
+            self.check_certificate(request.certificate.as_ref(), deadline).await?;
             let users = request.users.filter(|users| *users != mirror.copies_users);
-            let reuses_credentials =
-                request.credentials.is_none() && mirror.spec.source.credentials != SourceCredentials::None;
+            let reuses_credentials = request.credentials.is_none()
+                && !request.clear_credentials
+                && *mirror.spec.source.credentials.login() != SourceCredentials::None;
             let mut spec = updated_spec(&mirror.spec, request);
             if let Some(other) =
                 self.image().mirrors.schema_owner().filter(|other| spec.schemas && other.id != mirror.id)
@@ -519,14 +526,40 @@ fn updated_exclusions(mirror: &Mirror, request: &UpdateMirrorRequest) -> Result<
 }
 
 fn updated_spec(old: &MirrorSpec, request: UpdateMirrorRequest) -> MirrorSpec {
-    let UpdateMirrorRequest { topics, addresses, credentials, tls, ca_pem, schemas, .. } = request;
+    let UpdateMirrorRequest { topics, addresses, credentials, certificate, tls, ca_pem, schemas, .. } =
+        request;
     let mut spec = old.clone();
     spec.schemas = schemas.unwrap_or(spec.schemas);
     spec.topics = topics.unwrap_or(spec.topics);
     spec.source.addresses = addresses.unwrap_or(spec.source.addresses);
-    spec.source.credentials = credentials.unwrap_or(spec.source.credentials);
-    spec.source.tls = tls.unwrap_or(spec.source.tls);
+    spec.source.tls = tls.unwrap_or(spec.source.tls || certificate.is_some());
+    let kept = if request.clear_credentials { SourceCredentials::None } else { spec.source.credentials };
+    let certificate = certificate.or_else(|| kept.certificate().cloned());
+    spec.source.credentials = credentials.unwrap_or(kept).with_certificate(certificate);
     // A stored CA certificate would turn TLS back on.
     spec.source.ca_pem = ca_pem.or(spec.source.ca_pem.filter(|_| tls != Some(false)));
     spec
+}
+
+#[cfg(test)]
+mod tests {
+    use engine::metadata::secret_text::SecretText;
+
+    use super::*;
+
+    #[test]
+    fn login_and_certificate_are_replaced_independently() {
+        let token = |text: &str| SourceCredentials::Token(SecretText(text.into()));
+        let certificate = |text: &str| {
+            Some(ClientCertificate { chain: SecretText(text.into()), key: SecretText::default() })
+        };
+        let mut old = MirrorSpec::default();
+        old.source.credentials = token("old").with_certificate(certificate("old"));
+        let update = |credentials, certificate| {
+            let request = UpdateMirrorRequest { credentials, certificate, ..Default::default() };
+            updated_spec(&old, request).source.credentials
+        };
+        assert_eq!(update(Some(token("new")), None), token("new").with_certificate(certificate("old")));
+        assert_eq!(update(None, certificate("new")), token("old").with_certificate(certificate("new")));
+    }
 }

@@ -2,6 +2,7 @@
 //! cluster, and the requests that this cluster serves as a source.
 
 mod admin;
+mod client_certificate;
 mod copy;
 mod failback;
 mod partition_states;

@@ -1,6 +1,6 @@
 //! The credentials and TLS settings of a mirror's source, as the protocol frontends receive them.
 
-use engine::metadata::mirror::{MirrorSource, SaslMechanism, SourceCredentials};
+use engine::metadata::mirror::{ClientCertificate, MirrorSource, SaslMechanism, SourceCredentials};
 use engine::metadata::secret_text::SecretText;
 use wire::api_error::ApiError;
 
@@ -23,6 +23,10 @@ pub struct SourceSecurity {
     pub tls: Option<bool>,
     /// The CA certificates, in PEM format.
     pub ca: Option<String>,
+    /// The client certificate, in PEM format.
+    pub cert: Option<String>,
+    /// The private key of `cert`, in PEM format.
+    pub key: Option<String>,
 }
 
 impl SourceSecurity {
@@ -32,8 +36,9 @@ impl SourceSecurity {
     /// `InvalidRequest`.
     pub fn into_source(self, from: &[String]) -> Result<MirrorSource, ApiError> {
         let (kind, addresses) = parse_source_addresses(from)?;
-        let credentials = self.credentials()?.unwrap_or_default();
-        Ok(MirrorSource { kind, addresses, credentials, tls: self.tls.unwrap_or(false), ca_pem: self.ca })
+        let credentials = self.credentials()?.unwrap_or_default().with_certificate(self.certificate()?);
+        let tls = self.tls.unwrap_or(self.cert.is_some());
+        Ok(MirrorSource { kind, addresses, credentials, tls, ca_pem: self.ca })
     }
 
     /// Builds an update that applies the settings that are present. `None` leaves a list unchanged.
@@ -53,10 +58,19 @@ impl SourceSecurity {
             topics,
             addresses,
             credentials,
+            certificate: self.certificate()?,
             tls: self.tls,
             ca_pem: self.ca,
             ..Default::default()
         })
+    }
+
+    fn certificate(&self) -> Result<Option<ClientCertificate>, ApiError> {
+        match [&self.cert, &self.key].map(|pem| pem.clone().map(SecretText)) {
+            [Some(chain), Some(key)] => Ok(Some(ClientCertificate { chain, key })),
+            [None, None] => Ok(None),
+            _ => Err(invalid("the client certificate or its key is missing", "specify both")),
+        }
     }
 
     fn credentials(&self) -> Result<Option<SourceCredentials>, ApiError> {

@@ -9,6 +9,7 @@ use wire::ids::TopicIdPartition;
 use wire::topic_pattern::TopicPattern;
 
 use super::MirrorLayer;
+use super::client_certificate::expiry_warning;
 use super::partition_states::{PartitionStates, partitions_of};
 use super::rpc::ReportRequest;
 use super::runner_interface::{MirrorProgress, PartitionProgress, SourceListing};
@@ -136,6 +137,7 @@ impl MirrorLayer {
                 .pending_unseal
                 .map(|_| "the source cluster's topics may still be sealed (read-only)".to_owned()),
         );
+        warnings.extend(expiry_warning(mirror, self.access.now_ms()));
         warnings.extend(mirror.spec.topics.iter().filter_map(|text| view.selection_warning(text)));
         if mirror.state == MirrorState::Promoted {
             let copies = image.queues.values().filter(|queue| mirror.queues.contains_key(&queue.name.0));
@@ -153,9 +155,11 @@ impl MirrorLayer {
             kind: source.kind,
             from: source.addresses.iter().map(|address| format!("{scheme}{address}")).collect(),
             source_cluster: mirror.source_cluster.clone(),
-            source_user: match &source.credentials {
+            source_user: match source.credentials.login() {
                 SourceCredentials::Password { user, .. } => Some(user.clone()),
-                SourceCredentials::None | SourceCredentials::Token(_) => None,
+                SourceCredentials::None
+                | SourceCredentials::Token(_)
+                | SourceCredentials::Certificate(..) => None,
             },
             tls: source.tls,
             patterns: mirror.spec.topics.clone(),

@@ -92,8 +92,11 @@ pub(super) fn normalize_spec(spec: &mut MirrorSpec) -> Result<(), ApiError> {
         let message = "the CA file is too large or contains a private key";
         return Err(invalid(message, "provide only the certificates of the source's CA"));
     }
-    let secrets = match &source.credentials {
-        SourceCredentials::None => Vec::new(),
+    if !source.tls && source.credentials.certificate().is_some() {
+        return Err(invalid("a client certificate requires TLS", "leave TLS on, or clear the credentials"));
+    }
+    let secrets = match source.credentials.login() {
+        SourceCredentials::None | SourceCredentials::Certificate(..) => Vec::new(),
         SourceCredentials::Password { user, password, .. } => vec![user, &password.0],
         SourceCredentials::Token(token) => vec![&token.0],
     };

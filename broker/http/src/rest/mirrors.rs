@@ -101,6 +101,8 @@ struct UpdateMirrorBody {
     exclude_groups: Option<Vec<String>>,
     /// Excluded consumer groups and queues to copy again.
     include_groups: Option<Vec<String>>,
+    /// Remove the stored password, token and client certificate, so that only those in `security` remain.
+    clear_credentials: Option<bool>,
     /// The credentials and TLS settings for the source cluster.
     security: Option<SourceSecurityBody>,
 }
@@ -122,13 +124,18 @@ struct SourceSecurityBody {
     tls: Option<bool>,
     /// Use TLS, and trust these certificate authorities (PEM).
     ca: Option<String>,
+    /// Use TLS, and authenticate with this client certificate, followed by its intermediate CAs (PEM).
+    cert: Option<String>,
+    /// The unencrypted private key of `cert` (PEM).
+    key: Option<String>,
 }
 
 fn source_security(body: Option<SourceSecurityBody>) -> SourceSecurity {
-    let SourceSecurityBody { user, password, token, mechanism, tls, ca } = body.unwrap_or_default();
+    let SourceSecurityBody { user, password, token, mechanism, tls, ca, cert, key } =
+        body.unwrap_or_default();
     let [user, password, token, mechanism] =
         [user, password, token, mechanism].map(Option::unwrap_or_default);
-    SourceSecurity { user, password, token, mechanism, tls, ca }
+    SourceSecurity { user, password, token, mechanism, tls, ca, cert, key }
 }
 
 /// The list of mirrors.
@@ -271,6 +278,7 @@ async fn update(req: RestRequest, body: UpdateMirrorBody) -> MirrorResponse {
         users: body.users,
         exclude_groups: body.exclude_groups.unwrap_or_default(),
         include_groups: body.include_groups.unwrap_or_default(),
+        clear_credentials: body.clear_credentials.unwrap_or(false),
         ..request
     };
     Ok(respond(req.api.mirrors.update_mirror(&req.context, request).await?))

@@ -53,6 +53,9 @@ pub(crate) enum MirrorCommand {
         /// Copy an excluded consumer group, queue or subscription again; can be repeated
         #[arg(long = "include-group", value_name = "GROUP")]
         include_groups: Vec<String>,
+        /// Remove the stored password, token and client certificate; only those in this command remain
+        #[arg(long)]
+        clear_credentials: bool,
         #[command(flatten)]
         security: SourceSecurityArgs,
     },
@@ -191,10 +194,23 @@ pub(crate) struct SourceSecurityArgs {
     /// Connect to the source cluster with TLS, and trust the certificate authorities in this file
     #[arg(long, value_name = "FILE")]
     source_ca: Option<PathBuf>,
+    /// Connect to the source cluster with TLS, and authenticate with the client certificate in this PEM file
+    #[arg(long, value_name = "FILE", requires = "source_key")]
+    source_cert: Option<PathBuf>,
+    /// PEM file that contains the unencrypted private key of --source-cert
+    #[arg(long, value_name = "FILE", requires = "source_cert")]
+    source_key: Option<PathBuf>,
 }
 
 impl SourceSecurityArgs {
-    /// Reads the files that the flags refer to. Returns `None` if no flag is set.
+    /// Reads the client certificate and its key.
+    pub(super) fn read_certificate(&self) -> Result<Option<pb::SourceCertificate>, CommandFailure> {
+        let cert = read_file("--source-cert", self.source_cert.clone())?;
+        let key = read_file("--source-key", self.source_key.clone())?;
+        Ok(cert.zip(key).map(|(cert, key)| pb::SourceCertificate { cert, key }))
+    }
+
+    /// Reads the files that the other flags refer to. Returns `None` if none of them is set.
     pub(super) fn read(self) -> Result<Option<pb::SourceSecurity>, CommandFailure> {
         let security = pb::SourceSecurity {
             user: self.source_user.unwrap_or_default(),
@@ -212,10 +228,16 @@ impl SourceSecurityArgs {
 fn read_file(flag: &str, path: Option<PathBuf>) -> Result<Option<String>, CommandFailure> {
     let Some(path) = path else { return Ok(None) };
     let unusable = |reason: String| {
-        let message = format!("cannot use {}: {reason}", path.display());
+        // The message omits the path, which may be the secret itself.
+        let message = format!("cannot use the file of {flag}: {reason}");
         CommandFailure::usage(message, format!("pass the path of a text file to {flag}"))
     };
-    let text = std::fs::read_to_string(&path).map_err(|error| unusable(error.to_string()))?;
+    let text = std::fs::read_to_string(&path).map_err(|error| match error.kind() {
+        std::io::ErrorKind::InvalidData => {
+            unusable("it is binary; convert a keystore to PEM first".to_owned())
+        }
+        _ => unusable(error.to_string()),
+    })?;
     match text.trim_end_matches(['\n', '\r']) {
         "" => Err(unusable("the file is empty".to_owned())),
         text => Ok(Some(text.to_owned())),

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::io::IsTerminal as _;
 use std::time::Duration;
 
-use client::MirrorAdmin;
+use client::{ClientError, MirrorAdmin};
 use serde_json::json;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
@@ -51,9 +51,10 @@ pub(crate) async fn run(context: &CommandContext, command: MirrorCommand) -> Res
             users,
             exclude_groups,
             include_groups,
+            clear_credentials,
             security,
         } => {
-            let security = security.read()?;
+            let (certificate, security) = (security.read_certificate()?, security.read()?);
             let request = pb::UpdateMirrorRequest {
                 name,
                 from,
@@ -64,7 +65,7 @@ pub(crate) async fn run(context: &CommandContext, command: MirrorCommand) -> Res
                 include_groups,
                 security,
             };
-            update(context, admin, request).await?
+            update(context, admin, request, certificate, clear_credentials).await?
         }
         MirrorCommand::Pause { name } => {
             status(&admin.pause_mirror(request("Mirrors/PauseMirror", name)).await?)
@@ -128,13 +129,23 @@ async fn create(
     };
     // The request is logged before the credentials are added.
     let request = context.log_request("Mirrors/CreateMirror", request);
+    let certificate = security.read_certificate()?;
     let request = pb::CreateMirrorRequest { security: security.read()?, ..request };
+    let send = async |preview| match certificate.clone() {
+        None if preview => admin.preview_mirror(request.clone()).await,
+        None => admin.create_mirror(request.clone()).await,
+        certificate => {
+            let mirror = Some(request.clone());
+            let request = pb::CreateMirrorWithCertificateRequest { mirror, certificate, preview };
+            admin.create_mirror_with_certificate(request).await
+        }
+    };
     if failback && users {
         stderr_messages::warn(&[USER_FAILBACK_WARNING.to_owned()]);
     }
     // Scripts get no question. The response has the same warnings.
     if failback && !yes && std::io::stdin().is_terminal() {
-        let renames = match admin.preview_mirror(request.clone()).await {
+        let renames = match send(true).await {
             Err(error) if error.code() == ErrorCode::UnsupportedVersion => {
                 vec!["this broker cannot report which topics the failback renames".to_owned()]
             }
@@ -143,7 +154,10 @@ async fn create(
         stderr_messages::warn(&renames);
         confirm("rename these topics, and copy them again from the source cluster", renames.is_empty(), "")?;
     }
-    let mirror = admin.create_mirror(request).await?;
+    let mirror = match send(false).await {
+        Err(error) if certificate.is_some() => return Err(explain_unsupported(error, "--source-cert")),
+        created => created?,
+    };
     if users && !mirror.users {
         let message = "the mirror was created, but the broker is too old to support --users";
         return Err(ApiError::new(ErrorCode::NotSupported, message)
@@ -158,8 +172,11 @@ async fn update(
     context: &CommandContext,
     admin: &MirrorAdmin,
     request: pb::UpdateMirrorRequest,
+    certificate: Option<pb::SourceCertificate>,
+    clear_credentials: bool,
 ) -> Result<CommandOutput, CommandFailure> {
-    if request == (pb::UpdateMirrorRequest { name: request.name.clone(), ..Default::default() }) {
+    let is_basic = certificate.is_none() && !clear_credentials;
+    if is_basic && request == (pb::UpdateMirrorRequest { name: request.name.clone(), ..Default::default() }) {
         return Err(CommandFailure::usage(
             "no changes specified",
             "use --from, --topic, --schemas, --users, --exclude-group, --include-group or --source-*",
@@ -167,10 +184,27 @@ async fn update(
     }
     context
         .log_request("Mirrors/UpdateMirror", pb::UpdateMirrorRequest { security: None, ..request.clone() });
-    let mirror = admin.update_mirror(request.clone()).await?;
+    let mirror = if is_basic {
+        admin.update_mirror(request.clone()).await?
+    } else {
+        let flag = if certificate.is_some() { "--source-cert" } else { "--clear-credentials" };
+        let update = Some(request.clone());
+        let request = pb::UpdateMirrorCredentialsRequest { update, certificate, clear_credentials };
+        admin.update_mirror_credentials(request).await.map_err(|error| explain_unsupported(error, flag))?
+    };
     check_update_applied(&request, &mirror)?;
     warn_if_users_exposed(&mirror);
     Ok(status(&mirror))
+}
+
+/// Names the flag whose RPC the broker does not implement.
+fn explain_unsupported(error: ClientError, flag: &str) -> CommandFailure {
+    if error.code() != ErrorCode::UnsupportedVersion {
+        return error.into();
+    }
+    ApiError::new(ErrorCode::NotSupported, format!("the broker is too old to support {flag}"))
+        .hint("upgrade the brokers of this cluster")
+        .into()
 }
 
 fn warn_if_users_exposed(mirror: &pb::Mirror) {

@@ -8,6 +8,7 @@ use wire::ids::{PartitionIndex, TopicId};
 use wire::topic_name;
 use wire::topic_pattern::TopicPattern;
 
+use super::client_certificate::ClientCertificate;
 use crate::metadata::secret_text::SecretText;
 
 /// Unique id of a mirror. Unlike the name, it is never reused.
@@ -153,6 +154,32 @@ pub enum SourceCredentials {
     },
     /// An API key or another bearer token.
     Token(SecretText),
+    /// A client certificate, together with one of the other variants. Requires feature level 16.
+    Certificate(ClientCertificate, Box<Self>),
+}
+
+impl SourceCredentials {
+    /// The credentials without the client certificate.
+    #[must_use]
+    pub fn login(&self) -> &Self {
+        if let Self::Certificate(_, login) = self { login } else { self }
+    }
+
+    /// The client certificate.
+    #[must_use]
+    pub const fn certificate(&self) -> Option<&ClientCertificate> {
+        if let Self::Certificate(certificate, _) = self { Some(certificate) } else { None }
+    }
+
+    /// Returns the same login with another client certificate, or with none.
+    #[must_use]
+    pub fn with_certificate(&self, certificate: Option<ClientCertificate>) -> Self {
+        let login = self.login().clone();
+        match certificate {
+            Some(certificate) => Self::Certificate(certificate, Box::new(login)),
+            None => login,
+        }
+    }
 }
 
 /// A SASL mechanism for password authentication.

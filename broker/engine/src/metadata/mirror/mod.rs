@@ -3,12 +3,14 @@
 //!
 //! Variants and fields may only be appended. Their order is the storage format.
 
+mod client_certificate;
 mod command;
 mod definition;
 mod error;
 mod fence;
 mod registry;
 
+pub use client_certificate::ClientCertificate;
 pub use command::{MirrorChange, MirrorCommand, NewCopy};
 pub use definition::{
     CopyCheckpoint, Mirror, MirrorId, MirrorSource, MirrorSpec, MirrorState, MirrorTopic, MirrorTopicState,

@@ -5,8 +5,9 @@ use wire::ids::{PartitionIndex, TopicIdPartition};
 use super::*;
 use crate::metadata::command_error::MetadataCommandError;
 use crate::metadata::mirror::{
-    CopyCheckpoint, Mirror, MirrorChange, MirrorCommand, MirrorError, MirrorId, MirrorSource, MirrorSpec,
-    NewCopy, SaslMechanism, SealToken, SourceCredentials, SourceKind, TopicOrigin, TopicRole,
+    ClientCertificate, CopyCheckpoint, Mirror, MirrorChange, MirrorCommand, MirrorError, MirrorId,
+    MirrorSource, MirrorSpec, NewCopy, SaslMechanism, SealToken, SourceCredentials, SourceKind, TopicOrigin,
+    TopicRole,
 };
 
 const MIRROR: MirrorId = MirrorId(Uuid::from_u128(90));
@@ -131,6 +132,18 @@ fn copying_of_users_round_trips_with_a_stable_encoding() {
     let decoded = AppliedMetadataState::decode_snapshot(&applied.encode_snapshot().unwrap()).unwrap();
     let parts = decoded.state.image().mirrors.to_parts();
     assert!(codec::encode(codec::MIRRORS, &parts).unwrap().ends_with(&[4, 1, b'm']));
+}
+
+#[test]
+fn client_certificate_round_trips_with_a_stable_encoding() {
+    let [chain, key, token] = ["c", "k", "t"].map(|text| SecretText(text.into()));
+    let login = SourceCredentials::Token(token).with_certificate(Some(ClientCertificate { chain, key }));
+    assert!(codec::encode(codec::MIRRORS, &login).unwrap().ends_with(&[3, 1, b'c', 1, b'k', 2, 1, b't']));
+    let mirror = Box::new(Mirror::new(MIRROR, "m".into(), spec(login), "c".into(), 7));
+    let (mut applied, command) = (sample_state(), MirrorCommand::Create { mirror, failback: Vec::new() });
+    applied.state.apply(applied.state.image().version, &Command::Mirror { command, time_ms: 6 }).unwrap();
+    let decoded = AppliedMetadataState::decode_snapshot(&applied.encode_snapshot().unwrap()).unwrap();
+    assert_eq!(decoded.state.image().mirrors, applied.state.image().mirrors);
 }
 
 const GOLDEN_PARTS: (usize, u32) = (204, 3_948_492_297);
