@@ -89,6 +89,14 @@ check_fleet() {
   ALTAIR_BINARIES=$bin cluster-test/fleet/run "$@"
 }
 
+define credentials quick,full 'The procedures of docs/credentials.md under load, as root; full: every client [--help]'
+check_credentials() {
+  require jq
+  use_binaries
+  if ! is_full; then set -- --quick --clients 'librdkafka-(producer|group$)|go-sdk-(producer-late|subscription$)' "$@"; fi
+  ALTAIR_BINARIES=$bin cluster-test/fleet/run credentials "$@"
+}
+
 define damage-matrix quick,full 'Recovery from damage to each kind of file in a data directory [CELL... | --help]'
 check_damage_matrix() {
   use_binaries

@@ -12,27 +12,37 @@ It prints these events:
     failed NAME VALUE                 the write has failed, but the record may be stored
     aborted NAME VALUE                the record's transaction was aborted
     error NAME TEXT                   the library has reported an error; after `fatal`, the client has ended
+
+If FLEET_CA names a file, all clients use TLS, and log in with FLEET_USER and FLEET_PASSWORD.
 """
 
+import os
 import subprocess
 import threading
 from collections.abc import Callable
 from contextlib import suppress
-from pathlib import Path
 
-from fleet_cluster import KAFKA_DIR
+from fleet_cluster import KAFKA_DIR, FleetCluster
 from harness.cluster import ROOT
 
 
 class Driver:
     """A driver's process, and the thread that reads its events."""
 
-    def __init__(self, library: str, logs: Path, on_event: Callable[[str, str, str], None]) -> None:
+    def __init__(
+        self, library: str, cluster: FleetCluster, on_event: Callable[[str, str, str], None]
+    ) -> None:
         """Start the driver. `on_event` receives the three fields of each event."""
         command = [str(ROOT / "cluster-test/kafka/run-client"), str(KAFKA_DIR), f"fleet-{library}"]
-        with (logs / f"{library}.log").open("ab") as log:
+        with (cluster.logs / f"{library}.log").open("ab") as log:
             self.process = subprocess.Popen(
-                command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=log, text=True, bufsize=1
+                command,
+                env=os.environ | cluster.driver_environment,
+                stdin=subprocess.PIPE,
+                stdout=subprocess.PIPE,
+                stderr=log,
+                text=True,
+                bufsize=1,
             )
         self._reader = threading.Thread(target=self._read_events, args=[on_event], daemon=True)
         self._reader.start()

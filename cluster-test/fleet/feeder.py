@@ -14,6 +14,8 @@ from history import History, Record
 
 ATTEMPT_TIMEOUT_SECS = 2
 RETRY_BACKOFF_SECS = 0.1
+NUMBERS = itertools.count()
+"""Shared, because two fleets can use one cluster."""
 
 
 class Feeder:
@@ -26,7 +28,6 @@ class Feeder:
         """Prepare to write `rate` records per second to each partition."""
         self.cluster, self.rate, self.on_ack = cluster, rate, on_ack
         self.history = History(PARTITIONS)
-        self._numbers = itertools.count()
 
     def run(self, partition: int, stopped: threading.Event) -> None:
         """Write to a partition until the event is set."""
@@ -41,7 +42,7 @@ class Feeder:
 
     def _write(self, connection: Connection, partition: int) -> bool:
         # Each attempt has a new value, so that any duplicate at a consumer is a redelivery.
-        value, sent_at, is_acknowledged = f"f{next(self._numbers)}", time.monotonic(), False
+        value, sent_at, is_acknowledged = f"f{next(NUMBERS)}", time.monotonic(), False
         self.history.expect(Record(value, partition, sent_at, sent_at))
         batch = build_batch([value.encode()], timestamp=int(time.time() * 1000))
         data = [{"Name": FEED_TOPIC, "PartitionData": [{"Index": partition, "Records": batch}]}]

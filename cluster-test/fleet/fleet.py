@@ -47,7 +47,7 @@ class Fleet:
         self._stopped = threading.Event()
         self._events = cleanup.enter_context((cluster.logs / "events.log").open("ab", buffering=0))
         self._drivers = {
-            library: cleanup.enter_context(closing(Driver(library, cluster.logs, self._observe)))
+            library: cleanup.enter_context(closing(Driver(library, cluster, self._observe)))
             for library in {spec.library for spec in specs if spec.role != "webhook"}
         }
         self._feeder = Feeder(cluster, rate, self._expect_delivery)
@@ -66,7 +66,7 @@ class Fleet:
             body = {"name": name, "topics": [spec.topic], "url": url, "from": "earliest"}
             self.cluster.create("subscriptions", body)
             return
-        scheme, listener = ("http://", "http") if spec.library in SDKS else ("", "kafka")
+        scheme, listener = (self.cluster.http_scheme, "http") if spec.library in SDKS else ("", "kafka")
         brokers = sorted(self.cluster.brokers, key=lambda broker: broker.number != first_broker)
         addresses = ",".join(f"{scheme}127.0.0.1:{broker.ports[listener]}" for broker in brokers)
         with self._commands:

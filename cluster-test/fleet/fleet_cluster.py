@@ -30,6 +30,8 @@ class FleetCluster(Cluster, ABC):
         """Prepare the brokers and the firewall."""
         super().__init__(logs=logs, base_ports=base_ports)
         self.definitions = load_definitions(next(KAFKA_DIR.glob("java/4/libraries/kafka-clients-*.jar")))
+        self.driver_environment: dict[str, str] = {}
+        """The credentials of the drivers that start from now on."""
         self.firewall = Firewall(
             {broker.number: [broker.ports[name] for name in peer_listeners] for broker in self.brokers}
         )
@@ -90,7 +92,9 @@ class FleetCluster(Cluster, ABC):
 
     def connect(self, broker: int, timeout_secs: float = 10) -> closing[Connection]:
         """Open a Kafka connection."""
-        connection = Connection(f"127.0.0.1:{self.broker(broker).ports['kafka']}", self.definitions)
+        connection = Connection(f"127.0.0.1:{self.broker(broker).ports['kafka']}", self.definitions, self.tls)
+        if password := self.environment.get("ALTAIR_PASSWORD"):
+            connection.authenticate(f"admin:{password}")
         connection.socket.settimeout(timeout_secs)
         return closing(connection)
 

@@ -84,6 +84,12 @@ class History:
         with self._lock:
             return "fatal" in self._errors
 
+    @property
+    def errors(self) -> dict[str, int]:
+        """The errors of this round, with their counts."""
+        with self._lock:
+            return dict(self._errors)
+
     def forget_acknowledged(self, *, is_producer: bool) -> None:
         """Accept the loss of all records that have been acknowledged so far. A consumer expects no others."""
         with self._lock:

@@ -6,6 +6,7 @@ Usage: python_driver.py librdkafka|python-sdk
 import asyncio
 import logging
 import os
+import ssl
 import sys
 import threading
 from collections.abc import Callable
@@ -18,6 +19,7 @@ from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, Producer, To
 
 from clients import PARTITIONS
 
+CA, USER, PASSWORD = map(os.environ.get, ("FLEET_CA", "FLEET_USER", "FLEET_PASSWORD"))
 OWN_OFFSETS: dict[str, dict[int, int]] = {}
 """An application's database: the next offsets by consumer and partition, without leader epochs."""
 
@@ -34,6 +36,14 @@ class LibrdkafkaClient:
         """Start the client."""
         self.name, self.topic, self.is_running = name, topic, True
         self.settings: dict[str, Any] = {"bootstrap.servers": addresses, "error_cb": self._report_error}
+        if CA:
+            self.settings |= {
+                "security.protocol": "SASL_SSL",
+                "ssl.ca.location": CA,
+                "sasl.mechanism": "PLAIN",
+                "sasl.username": USER,
+                "sasl.password": PASSWORD,
+            }
         if contexts := os.environ.get("LIBRDKAFKA_DEBUG"):
             self.settings |= {"debug": contexts, "client.id": name}
         poll: Callable[[], None] = partial(self._consume, role)
@@ -89,7 +99,8 @@ class SdkClient:
     def __init__(self, name: str, role: str, topic: str, addresses: str) -> None:
         """Start the client."""
         self.name, self.topic = name, topic
-        self.client = AsyncClient(addresses.split(","))
+        tls = ssl.create_default_context(cafile=CA) if CA else None
+        self.client = AsyncClient(addresses.split(","), user=USER, password=PASSWORD, tls=tls)
         self.task = asyncio.create_task(self._run(role))
         self.writes: set[asyncio.Task[None]] = set()
 

@@ -5,6 +5,7 @@ import http.client
 import json
 import os
 import signal
+import ssl
 import subprocess
 import tempfile
 from collections.abc import Callable
@@ -68,6 +69,8 @@ class Cluster:
         """The settings of all brokers, as for `--set`."""
         self.environment: dict[str, str] = {}
         """The variables of altair-cli. HTTP requests use the same credentials."""
+        self.tls: ssl.SSLContext | None = None
+        """If set, HTTP requests use TLS."""
         self.cli_options = ["--timeout", "60s"]
         self.gateway = 1
         """The broker that receives HTTP requests by default."""
@@ -195,6 +198,11 @@ class Cluster:
             raise RuntimeError(f"exit code {result.returncode} does not match the result {explanation}")
         return explanation
 
+    @property
+    def http_scheme(self) -> str:
+        """The start of the brokers' URLs."""
+        return "https://" if self.tls else "http://"
+
     def http_headers(self) -> dict[str, str]:
         """Return the headers of a JSON request by the administrator."""
         headers = {"Content-Type": "application/json"}
@@ -208,8 +216,13 @@ class Cluster:
         """Send a GET request, or a POST request if there is a body. Return the status and the response."""
         headers, port = self.http_headers() | (headers or {}), self.broker(broker).ports["http"]
         method, payload = ("GET", None) if body is None else ("POST", json.dumps(body).encode())
+        connection = (
+            http.client.HTTPSConnection("127.0.0.1", port, timeout=10, context=self.tls)
+            if self.tls
+            else http.client.HTTPConnection("127.0.0.1", port, timeout=10)
+        )
         try:
-            with closing(http.client.HTTPConnection("127.0.0.1", port, timeout=10)) as connection:
+            with closing(connection):
                 connection.request(method, path if path[0] == "/" else f"/api/v1/{path}", payload, headers)
                 response = connection.getresponse()
                 return response.status, json.loads(response.read() or "{}")

@@ -29,13 +29,16 @@ class RestApi:
         """Send a request, and repeat it while the broker reports a retriable error."""
         headers = self.cluster.http_headers() | {"Idempotency-Key": str(uuid.uuid4())}
         headers |= extra_headers or {}
-        url, data = f"http://{self.address()}/api/v1/{path}", json.dumps(body).encode() if body else None
+        url = f"{self.cluster.http_scheme}{self.address()}/api/v1/{path}"
+        data = json.dumps(body).encode() if body else None
         request = urllib.request.Request(url, data, headers, method=method)
         document: Document = {}
 
         def send() -> bool:
             try:
-                with urllib.request.urlopen(request, timeout=TIMEOUT_SECS) as response:
+                with urllib.request.urlopen(
+                    request, timeout=TIMEOUT_SECS, context=self.cluster.tls
+                ) as response:
                     document.update(json.loads(response.read() or "{}"))
                     return bool(response.status != 207)
             except urllib.error.HTTPError as error:

@@ -1,6 +1,7 @@
 """A blocking connection to one broker."""
 
 import socket
+import ssl
 import struct
 from io import BytesIO
 
@@ -12,11 +13,15 @@ TIMEOUT_SECONDS = 60
 
 
 class Connection:
-    def __init__(self, address: str, definitions: dict[str, Definition]) -> None:
+    def __init__(
+        self, address: str, definitions: dict[str, Definition], tls: ssl.SSLContext | None = None
+    ) -> None:
         host, _, port = address.rpartition(":")
         self.definitions = definitions
         self.socket = socket.create_connection((host, int(port)), TIMEOUT_SECONDS)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        if tls:
+            self.socket = tls.wrap_socket(self.socket, server_hostname=host)
         self.reader = self.socket.makefile("rb")
         self.correlation_id = 0
 

@@ -12,6 +12,9 @@ import { Altair } from "../../../clients/javascript/src/index.js";
 // The libraries log to the console, and stdout is reserved for events.
 globalThis.console = new Console(process.stderr);
 
+// Node reads the certificate authority from NODE_EXTRA_CA_CERTS.
+const { FLEET_USER: user, FLEET_PASSWORD: password = "" } = process.env;
+
 /** @param {string} event @param {string} name @param {unknown} detail */
 function report(event, name, detail) {
   process.stdout.write(`${event} ${name} ${detail}\n`);
@@ -40,7 +43,11 @@ async function retry(name, action) {
 
 /** @type {StartClient} */
 function startKafkaJs(name, role, topic, brokers) {
-  const kafka = new kafkajs.Kafka({ brokers });
+  // On a loaded machine, a TLS handshake can exceed the default timeout of one second.
+  const tls = { ssl: true, connectionTimeout: 10_000 };
+  const kafka = new kafkajs.Kafka(
+    user ? { brokers, ...tls, sasl: { mechanism: "plain", username: user, password } } : { brokers },
+  );
   if (role === "producer") {
     const producer = kafka.producer();
     const connected = retry(name, () => producer.connect());
@@ -64,7 +71,7 @@ function startKafkaJs(name, role, topic, brokers) {
 
 /** @type {StartClient} */
 function startSdk(name, role, topic, addresses) {
-  const altair = new Altair(addresses);
+  const altair = new Altair(addresses, user ? { user, password } : {});
   const onError = (/** @type {unknown} */ error) => reportError(name, error);
   const handle = (/** @type {{ value: unknown }} */ message) => report("done", name, message.value);
   if (role === "producer") return { send: (partition, value) => altair.produce({ topic, partition, value }) };

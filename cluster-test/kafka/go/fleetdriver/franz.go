@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/sasl/scram"
 )
 
 func startFranz(running context.Context, c *client) sendFunc {
@@ -16,6 +17,9 @@ func startFranz(running context.Context, c *client) sendFunc {
 		kgo.WithLogger(kgo.BasicLogger(os.Stderr, kgo.LogLevelInfo, logPrefix)),
 		// The default partitioner ignores the partition of a record.
 		kgo.RecordPartitioner(kgo.ManualPartitioner()),
+	}
+	if config := loadTLS(); config != nil {
+		options = append(options, kgo.DialTLSConfig(config), kgo.SASL(scram.Auth{User: user, Pass: password}.AsSha256Mechanism()))
 	}
 	if c.role == "group" {
 		options = append(options, kgo.ConsumerGroup(c.name), kgo.ConsumeTopics(c.topic))

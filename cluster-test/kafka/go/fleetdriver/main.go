@@ -7,12 +7,16 @@ package main
 import (
 	"bufio"
 	"context"
+	"crypto/tls"
+	"crypto/x509"
 	"fmt"
 	"log"
 	"os"
 	"strconv"
 	"strings"
 )
+
+var user, password = os.Getenv("FLEET_USER"), os.Getenv("FLEET_PASSWORD")
 
 type client struct {
 	name, role, topic string
@@ -50,6 +54,21 @@ func main() {
 			delete(clients, name)
 		}
 	}
+}
+
+// loadTLS returns nil if the cluster uses neither TLS nor logins.
+func loadTLS() *tls.Config {
+	path := os.Getenv("FLEET_CA")
+	if path == "" {
+		return nil
+	}
+	authorities, err := os.ReadFile(path)
+	if err != nil {
+		log.Fatal(err)
+	}
+	config := &tls.Config{RootCAs: x509.NewCertPool()}
+	config.RootCAs.AppendCertsFromPEM(authorities)
+	return config
 }
 
 func (c *client) reportOutcome(value string, err error) {

@@ -2,12 +2,16 @@ package main
 
 import (
 	"context"
+	"log"
 
 	altair "altair/clients/go"
 )
 
 func startSDK(running context.Context, c *client) sendFunc {
-	sdk := altair.New(c.addresses...)
+	sdk, err := altair.NewWithConfig(altair.Config{Addresses: c.addresses, User: user, Password: password, TLS: loadTLS()})
+	if err != nil {
+		log.Fatal(err)
+	}
 	handle := func(message altair.Message) error {
 		c.reportOutcome(string(message.Value), nil)
 		return nil

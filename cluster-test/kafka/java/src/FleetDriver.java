@@ -12,6 +12,7 @@ import org.apache.kafka.clients.producer.KafkaProducer;
 import org.apache.kafka.clients.producer.ProducerRecord;
 import org.apache.kafka.common.KafkaException;
 import org.apache.kafka.common.errors.TimeoutException;
+import org.apache.kafka.common.security.scram.ScramLoginModule;
 import org.apache.kafka.common.serialization.StringDeserializer;
 import org.apache.kafka.common.serialization.StringSerializer;
 
@@ -27,6 +28,14 @@ public final class FleetDriver {
         this.name = name;
         this.topic = topic;
         config.put("bootstrap.servers", bootstrap);
+        if (System.getenv("FLEET_CA") != null) {
+            config.put("security.protocol", "SASL_SSL");
+            config.put("ssl.truststore.type", "PEM");
+            config.put("ssl.truststore.location", System.getenv("FLEET_CA"));
+            config.put("sasl.mechanism", "SCRAM-SHA-512");
+            config.put("sasl.jaas.config", "%s required username=\"%s\" password=\"%s\";".formatted(
+                    ScramLoginModule.class.getName(), System.getenv("FLEET_USER"), System.getenv("FLEET_PASSWORD")));
+        }
     }
 
     public static void main(String[] args) {
