@@ -25,6 +25,10 @@ const PUBLIC_PROTOS: &[&str] = &[
 ];
 /// The files of the inter-broker schema, which gRPC reflection never exposes.
 const INTERNAL_PROTOS: [&str; 1] = ["altair/internal/v1/query.proto"];
+/// The messages that can gain fields, because Rust programs cannot build them with struct literals. Add every new
+/// message before it is released.
+const NON_EXHAUSTIVE_MESSAGES: &[&str] =
+    &["ListResourceDetailsRequest", "ListResourceDetailsResponse", "ResourceDetails"];
 
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo:rerun-if-changed=build.rs");
@@ -82,7 +86,11 @@ fn share_unary_code(generated: &str) -> String {
 }
 
 fn generate(files: prost_types::FileDescriptorSet, out: &Path) -> Result<(), Box<dyn Error>> {
-    tonic_prost_build::configure()
+    let mut builder = tonic_prost_build::configure();
+    for message in NON_EXHAUSTIVE_MESSAGES {
+        builder = builder.message_attribute(format!(".altair.v1.{message}"), "#[non_exhaustive]");
+    }
+    builder
         // Use `Bytes` so that record batches are zero-copy slices of the received message.
         .bytes(".")
         // Use `BTreeMap` so that iteration order is deterministic.

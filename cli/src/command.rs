@@ -36,6 +36,7 @@ mod revocation_warning;
 pub(crate) mod schema;
 pub(crate) mod schema_conversion;
 pub(crate) mod scrub;
+mod set_by;
 pub(crate) mod sub;
 pub(crate) mod token;
 pub(crate) mod topic;

@@ -47,6 +47,7 @@ pub use access::auth::api_keys::{ApiKeyDescription, CreateApiKeyRequest};
 pub use access::auth::authenticate::{
     PasswordLoginRequest, PresentedCredentials, ScramRequest, ScramResponse,
 };
+pub use access::auth::background_tasks::BOOTSTRAP_TOKEN_NOTICE;
 pub use access::auth::built_in_acls::is_built_in_acl;
 pub use access::auth::security_admin::{CheckPermissionRequest, PutUserRequest, UserDescription};
 pub use access::auth::sso_login::SsoSession;
@@ -65,6 +66,7 @@ pub use access::request_context::{
     AuthMethod, AuthenticatedUser, InvalidTraceParent, PartitionRoutingScope, Principal, RequestContext,
     TraceParent,
 };
+pub use access::set_by::ResourceUsers;
 pub use access::tracing_spans::{
     ActiveSpan, CompletedSpan, SpanAttributes, SpanOperation, SpanRecorder, TRACEPARENT, TRACESTATE,
     header_text, trace_from_headers,

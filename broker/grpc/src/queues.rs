@@ -68,6 +68,16 @@ calls! {
     describe_queue(pb::DescribeQueueRequest { name }) -> pb::QueueDescription within LEADER_TIMEOUT {
         queues::description_to_proto(api.queues.describe_queue(&context, name).await?)
     }
+    list_resource_details(pb::ListResourceDetailsRequest { .. }) -> pb::ListResourceDetailsResponse within LEADER_TIMEOUT {
+        let api::ResourceUsers { queues, crons } = api.access.list_resource_details(&context)?;
+        let mut response = pb::ListResourceDetailsResponse::default();
+        for (details, users) in [(&mut response.queues, queues), (&mut response.crons, crons)] {
+            for (name, user) in users {
+                details.entry(name).or_default().set_by = Some(user);
+            }
+        }
+        response
+    }
     list_queue_members(pb::ListQueueMembersRequest { name }) -> pb::ListQueueMembersResponse within LEADER_TIMEOUT {
         let (_, members) = api.queues.list_queue_members(&context, name).await?;
         pb::ListQueueMembersResponse { members: members.into_iter().map(|entry| entry.member.into()).collect() }

@@ -220,6 +220,7 @@ import { parseJsonExactly } from "./json-fields.js";
  * @property {string[]} topics
  * @property {boolean} paused
  * @property {string | null} paused_reason
+ * @property {string | null} set_by
  * @property {number | null} lag_records the backlog: the number of records that are not settled yet
  * @property {number | null} lag_ms
  * @property {number | null} leased_records
@@ -311,10 +312,11 @@ export function resourceUrl(baseUrl, segments, query = {}) {
  * Sends a request and returns the parsed JSON response. Rejects with an {@link ApiError}.
  * @param {string} method
  * @param {string} url
- * @param {{ body?: unknown, signal?: AbortSignal, headers?: Record<string, string> }} [options]
+ * @param {{ body?: unknown, signal?: AbortSignal, headers?: Record<string, string>,
+ *   onWarning?: (text: string) => void }} [options]
  * @returns {Promise<any>}
  */
-export async function apiRequest(method, url, { body, signal, headers = {} } = {}) {
+export async function apiRequest(method, url, { body, signal, headers = {}, onWarning } = {}) {
   const timeoutMs = method === "GET" ? READ_TIMEOUT_MS : WRITE_TIMEOUT_MS;
   const timeout = AbortSignal.timeout(timeoutMs);
   /** @type {RequestInit} */
@@ -337,6 +339,8 @@ export async function apiRequest(method, url, { body, signal, headers = {} } = {
         : { detail: `cannot connect to ${location.host}`, hint: "check that the broker is running" },
     );
   }
+  const warning = onWarning && response.headers.get("altair-warning");
+  if (warning) onWarning?.(warning);
   const json = tryParseJson(text);
   if (response.ok && json !== undefined) return json;
   const problem =

@@ -22,6 +22,7 @@ import { cliCommand, curlCommand } from "./shell-commands.js";
  * @property {number | null} last_tick_ms
  * @property {number} skipped_ticks
  * @property {string | null} skip_reason
+ * @property {string | null} set_by
  */
 
 const POLL_INTERVAL_MS = 2000;
@@ -78,6 +79,7 @@ function cronTable(crons, refresh) {
       { title: "Value", className: "wrap desktop-only" },
       { title: "State", className: "wrap" },
       { title: "Next ticks" },
+      { title: "Set by", className: "wrap desktop-only" },
       { title: "" },
     ],
     crons.map((cron) => ({
@@ -89,6 +91,7 @@ function cronTable(crons, refresh) {
         h("span", { class: "line-clamp" }, cron.value ?? (cron.value_base64 === null ? "–" : "(binary)")),
         stateCell(cron),
         cron.next_ticks_ms.map((ms, index) => h(index === 0 ? "span" : "small", null, formatDateTime(ms))),
+        cron.set_by ?? "–",
         { className: "numeric", content: actionButtons(cron, refresh) },
       ],
     })),

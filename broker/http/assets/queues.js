@@ -92,6 +92,7 @@ function queueTable(queues, { diagnoses }, sortable) {
       sortable("time", { title: "Lag time", className: "numeric desktop-only" }),
       sortable("leased", { title: "In flight", className: "numeric desktop-only" }),
       { title: "Topics", className: "wrap desktop-only" },
+      { title: "Set by", className: "wrap desktop-only" },
     ],
     queues.map((queue) => ({
       key: queue.name,
@@ -102,6 +103,7 @@ function queueTable(queues, { diagnoses }, sortable) {
         formatTimeLag(queue.lag_ms),
         formatNumber(queue.leased_records),
         queue.topics.join(", "),
+        queue.set_by ?? "–",
       ],
     })),
   );
@@ -231,7 +233,7 @@ function queueSections(queue, refresh, severity) {
  * Lists the settings of a queue or subscription, omitting those that are not set.
  * @param {Queue} queue
  */
-export function queueSettingsList({ mode, topics, endpoint, settings }) {
+export function queueSettingsList({ mode, topics, endpoint, settings, set_by: setBy }) {
   const { max_attempts: maxAttempts, backoff_initial_ms: initialBackoffMs, backoff_max_ms: maxBackoffMs } = settings;
   const properties = /** @type {[string, import("./dom.js").Child][]} */ ([
     ["Topics", topics.join(", ")],
@@ -257,6 +259,7 @@ export function queueSettingsList({ mode, topics, endpoint, settings }) {
     ],
     ["Dead letters", settings.discard && "discarded"],
     ["Filter", settings.filter && h("code", null, settings.filter)],
+    ["Set by", setBy],
   ]);
   return h(
     "dl",

@@ -95,6 +95,7 @@ function subscriptionTable(subscriptions, { diagnoses }, sortable) {
       sortable("open", { title: "Backlog", className: "numeric" }),
       sortable("time", { title: "Lag time", className: "numeric desktop-only" }),
       { title: "Endpoint", className: "wrap desktop-only" },
+      { title: "Set by", className: "wrap desktop-only" },
     ],
     subscriptions.map((subscription) => ({
       key: subscription.name,
@@ -104,6 +105,7 @@ function subscriptionTable(subscriptions, { diagnoses }, sortable) {
         formatNumber(subscription.lag_records),
         formatTimeLag(subscription.lag_ms),
         subscription.endpoint?.url,
+        subscription.set_by ?? "–",
       ],
     })),
   );

@@ -67,15 +67,20 @@ pub(crate) async fn sync(
     if owned != mirror.queues {
         context.apply(MirrorChange::SetQueues(owned)).await?;
     }
+    let mut details = BTreeMap::new();
+    if !queues.is_empty() && image.feature_level >= feature_level::SET_BY {
+        details = call_source(admin.resource_details().map_err(ClientError::into_api)).await?.queues;
+    }
     let mut requests = Vec::new();
     for (queue, copied) in queues.iter().zip(copied.values_mut()) {
+        let set_by = details.remove(&queue.name).and_then(|details| details.set_by);
         // Below the feature level, the queue is still copied. It gains the requirement once the level is raised.
         let requires_topic_read = requiring_topic_read.contains(&queue.name)
             && image.feature_level >= feature_level::INHERITED_TOPIC_READ;
         requests.push(async move {
             let copy = async {
                 check_url_is_complete(queue)?;
-                copy_settings(context, queue, requires_topic_read, copied).await?;
+                copy_settings(context, queue, requires_topic_read, set_by, copied).await?;
                 copy_progress(context, client, queue, states).await
             };
             copy.await.map_err(|error| group_error(&format!("queue {:?}", queue.name), error))
@@ -118,13 +123,20 @@ async fn copy_settings(
     context: &MirrorContext,
     queue: &pb::QueueDescription,
     requires_topic_read: bool,
+    set_by: Option<String>,
     copied: &mut Option<pb::QueueSettings>,
 ) -> Result<(), ApiError> {
     let local = context.image().queues.get(&GroupId(queue.name.clone())).cloned();
     let source = QueueSettingsUpdate::from(queue.settings.clone().unwrap_or_default());
     // The source does not reveal header values.
     let push = source.push.map(|push| PushSettingsUpdate { headers: None, ..push });
-    let update = QueueSettingsUpdate { start: None, push, requires_topic_read, ..source };
+    let update = QueueSettingsUpdate {
+        start: None,
+        push,
+        requires_topic_read,
+        source_set_by: set_by.clone(),
+        ..source
+    };
     let request = PutQueueRequest { name: queue.name.clone(), update, dry_run: false };
     match local {
         None => drop(context.api.queues.create_paused_queue(&context.local_request()?, request).await?),
@@ -137,6 +149,7 @@ async fn copy_settings(
         }
         Some(local)
             if *copied == queue.settings
+                && (set_by.is_none() || set_by == local.settings.set_by)
                 && (local.settings.requires_topic_read() || !requires_topic_read) => {}
         Some(_) => drop(context.api.queues.update_queue(&context.local_request()?, request).await?),
     }

@@ -65,7 +65,7 @@ fn every_setting(url: &str) -> QueueSettings {
             filter: Some("key=7".to_owned()),
             push: Some(push),
         }
-        state { next_group, next_group_by_topic, paused, auto_created, origin, inherits_topic_read }
+        state { next_group, next_group_by_topic, paused, auto_created, origin, inherits_topic_read, set_by }
     }
 }
 

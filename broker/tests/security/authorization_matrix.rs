@@ -23,6 +23,7 @@ const FILTERED_OPERATIONS: &[Operation] = &[
     Operation::ListClaims,
     Operation::ValidateResources,
     Operation::ListQueues,
+    Operation::ListResourceDetails,
     Operation::ListScheduled,
     Operation::ListCrons,
     Operation::FindHiddenResources,

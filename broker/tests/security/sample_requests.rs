@@ -129,6 +129,7 @@ pub async fn call_operation(
         | Operation::TestEndpoint
         | Operation::DeleteQueue
         | Operation::ListQueues
+        | Operation::ListResourceDetails
         | Operation::DescribeQueue
         | Operation::SeekQueue
         | Operation::Receive
@@ -189,6 +190,8 @@ pub async fn call_operation(
         Operation::ClaimResources => api.access.claim_resources(context, sample_claims(), true).await,
         Operation::ReleaseResources => api.access.release_resources(context, sample_claims(), true).await,
         Operation::ValidateResources => api.validate_resources(context, Vec::new()).await.map(drop),
+        Operation::ListRemainingAccess => api.access.list_remaining_access(context, "nobody").map(drop),
+        Operation::ListRemainingGrants => api.access.list_remaining_grants(context, &[]).map(drop),
         Operation::ListClaims => api.access.list_claims(context, None).await.map(drop),
         Operation::CheckPassword => {
             api.access.check_user_password(context, "eve".into(), SecretText("x".into())).await.map(drop)
@@ -565,6 +568,7 @@ async fn call_queue_operation(
         Operation::ListQueues => {
             api.queues.list_queues(context, ListQueuesRequest::default()).await.map(drop)
         }
+        Operation::ListResourceDetails => api.access.list_resource_details(context).map(drop),
         Operation::DescribeQueue => api.queues.describe_queue(context, name).await.map(drop),
         Operation::SeekQueue => {
             let request =

@@ -10,8 +10,8 @@ use crate::support::{self, TestBroker, poll_until};
 
 /// The CLI with the address of a cluster and a login.
 pub(super) struct CliSession {
-    address: String,
-    login: Vec<(&'static str, String)>,
+    pub(super) address: String,
+    pub(super) login: Vec<(&'static str, String)>,
 }
 
 impl CliSession {

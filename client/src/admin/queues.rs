@@ -38,6 +38,8 @@ calls! {
     list_queues(ListQueuesRequest) -> ListQueuesResponse, Always;
     /// Describes one queue, including its partitions and the most recent requests to its webhook endpoint.
     describe_queue(DescribeQueueRequest) -> QueueDescription, Always;
+    /// Returns further properties of queues and cron schedules, such as who set their topics or destination.
+    list_resource_details(ListResourceDetailsRequest) -> ListResourceDetailsResponse, Always;
     /// Lists the Kafka share consumers of a queue. Other workers are not members.
     list_queue_members(ListQueueMembersRequest) -> ListQueueMembersResponse, Always;
     /// Lists a page of the records that have been delivered and are not finished.
@@ -81,6 +83,20 @@ calls! {
 }
 
 impl QueueAdmin {
+    /// Like [`list_resource_details`](Self::list_resource_details), but also works with older brokers, which have no
+    /// details.
+    ///
+    /// # Errors
+    /// Same as [`list_queues`](Self::list_queues).
+    pub async fn resource_details(&self) -> Result<pb::ListResourceDetailsResponse, ClientError> {
+        match self.list_resource_details(pb::ListResourceDetailsRequest::default()).await {
+            Err(error) if error.code() == ErrorCode::UnsupportedVersion => {
+                Ok(pb::ListResourceDetailsResponse::default())
+            }
+            result => result,
+        }
+    }
+
     /// Like [`export_queues`](Self::export_queues), but also works with older brokers, which cannot name the
     /// queues that require permission to read their topics.
     ///

@@ -11,6 +11,7 @@ pub(crate) mod quotas;
 pub(crate) mod request_admission;
 pub(crate) mod request_context;
 mod service_state;
+pub(crate) mod set_by;
 pub(crate) mod stale_metadata;
 pub(crate) mod tracing_spans;
 

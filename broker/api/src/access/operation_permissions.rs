@@ -223,6 +223,8 @@ operations! {
     DeleteQueue: Delete Group,
     /// List all queues.
     ListQueues: Describe Group,
+    /// List who set the topics or destination of queues and cron schedules.
+    ListResourceDetails: Describe Group,
     /// Describe one queue.
     DescribeQueue: Describe Group,
     /// Reset a queue's position.
@@ -329,6 +331,10 @@ operations! {
     ListRules: Describe Cluster,
     /// Check whether the ACLs grant a user a permission.
     CheckRight: Describe Cluster,
+    /// List what a changed or deleted user's name can still use.
+    ListRemainingAccess: Describe Cluster,
+    /// List the ACLs that allow the same as removed ones.
+    ListRemainingGrants: Describe Cluster,
     /// Set the quota of a user, client or topic.
     SetQuota: Alter Cluster,
     /// Change individual rates of a quota.

@@ -22,7 +22,8 @@ use wire::topic_pattern::TopicPattern;
 
 use crate::access::audit::pending_entries::AdmittedRequestAudit;
 use crate::queues::request_response_types::{
-    DeleteQueueRequest, PauseQueueRequest, PutQueueRequest, QueueDescription, RotateSecretRequest,
+    DeleteQueueRequest, PauseQueueRequest, PutQueueRequest, QueueDescription, QueueSettingsUpdate,
+    RotateSecretRequest,
 };
 use crate::queues::{QueueLayer, WebhookAttempt, validate_settings, validate_target_topics};
 use crate::topics::key_order;
@@ -95,7 +96,7 @@ impl QueueLayer {
             let filter = filter.filter(|text| paused.is_some() && engine::queue::Filter::parse(text).is_ok());
             let defaults = QueueSettings { filter, ..QueueSettings::default() };
             let push = request.update.push.clone().unwrap_or_default();
-            let mut settings = validate_settings::apply_update(&image, defaults, request.update, true)?;
+            let mut settings = self.updated_settings(&context, &image, &defaults, request.update, true)?;
             self.authorize_settings(&context, &image, &request.name, &settings)?;
             self.require_settings_support(&settings, deadline).await?;
             self.check_route(&request.name, &settings, deadline).await?;
@@ -141,7 +142,7 @@ impl QueueLayer {
                 let image = self.access.deps().metadata.image();
                 let push = request.update.push.clone().unwrap_or_default();
                 let mut settings =
-                    validate_settings::apply_update(&image, current.settings.clone(), request.update, false)?;
+                    self.updated_settings(&context, &image, &current.settings, request.update, false)?;
                 self.authorize_settings(&context, &image, &request.name, &settings)?;
                 self.require_settings_support(&settings, deadline).await?;
                 self.check_route(&request.name, &settings, deadline).await?;
@@ -155,6 +156,23 @@ impl QueueLayer {
                 Ok(self.describe_change(self.put_queue(queue, deadline).await?, new_secrets, warning))
             },
         )
+    }
+
+    fn updated_settings(
+        &self,
+        context: &RequestContext,
+        image: &MetadataImage,
+        previous: &QueueSettings,
+        mut update: QueueSettingsUpdate,
+        is_new: bool,
+    ) -> Result<QueueSettings, ApiError> {
+        let source_set_by = update.source_set_by.take();
+        let mut settings = validate_settings::apply_update(image, previous.clone(), update, is_new)?;
+        match source_set_by {
+            Some(user) => settings.set_by = self.access.storable_user_name(&user),
+            None => self.access.update_set_by(context, previous, &mut settings),
+        }
+        Ok(settings)
     }
 
     fn describe_change(
@@ -430,6 +448,7 @@ impl QueueLayer {
             next_group_by_topic: _,
             origin: _,
             inherits_topic_read,
+            set_by: _,
         } = settings;
         if *inherits_topic_read {
             let unsupported = "a copied queue cannot require permission to read its topics until the cluster \

@@ -37,6 +37,7 @@ impl From<pb::QueueSettings> for QueueSettingsUpdate {
             filter,
             push: push.map(Into::into),
             requires_topic_read: false,
+            source_set_by: None,
         }
     }
 }

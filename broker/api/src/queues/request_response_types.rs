@@ -46,6 +46,8 @@ pub struct QueueSettingsUpdate {
     /// True makes workers need permission to read the queue's topics, as in the queue that this one is a copy of.
     /// False keeps the current requirement.
     pub requires_topic_read: bool,
+    /// The `set_by` of the queue that a mirror copies. Frontends must not take it from a client.
+    pub source_set_by: Option<String>,
 }
 
 /// Push settings to apply to a queue. As in [`QueueSettingsUpdate`], a field that is `None` keeps its current value.

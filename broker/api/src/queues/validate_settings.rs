@@ -100,6 +100,7 @@ pub(crate) fn apply_update(
         filter,
         push,
         requires_topic_read,
+        source_set_by: _,
     } = update;
     if !topics.is_empty() {
         settings.topics = parse_subscription(topics)?;

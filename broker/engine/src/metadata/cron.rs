@@ -84,6 +84,9 @@ pub struct Cron {
     pub skipped: u64,
     /// Why the last advance skipped ticks, if that needs an operator's attention.
     pub skip_reason: Option<String>,
+    /// The user who last set the topic, only for display. Commands and snapshots store it next to this struct.
+    #[serde(skip)]
+    pub set_by: Option<String>,
 }
 
 /// Moves a schedule past its due tick, unless its ID, version or next tick has changed.
@@ -131,4 +134,24 @@ pub enum CronCommand {
         /// Cluster time, as Unix time in milliseconds.
         time_ms: i64,
     },
+    /// Like [`CronCommand::Put`], for a schedule with a [`Cron::set_by`]. Requires the feature level `SET_BY`.
+    PutWithUser {
+        /// The new state.
+        cron: Box<Cron>,
+        /// The next tick that the proposer saw.
+        expected_next_ms: i64,
+        /// The new [`Cron::set_by`].
+        set_by: String,
+    },
+}
+
+impl CronCommand {
+    /// The command that stores all fields of `cron`.
+    #[must_use]
+    pub fn put(mut cron: Cron, expected_next_ms: i64) -> Self {
+        match cron.set_by.take() {
+            Some(set_by) => Self::PutWithUser { cron: Box::new(cron), expected_next_ms, set_by },
+            None => Self::Put { cron: Box::new(cron), expected_next_ms },
+        }
+    }
 }

@@ -191,12 +191,18 @@ features! {
     OFFSET_GAPS = 16,
         "the offsets that a recovery skips do not count as records, and an operator can choose their number",
         "a recovery aborts open transactions, and can continue from a volume that has returned";
+    /// Adds a variant of [`super::mirror::SourceCredentials`].
+    MIRROR_CERTIFICATES = 16, "mirrors that log in to their source with a client certificate";
     /// Heartbeats carry the broken links of their sender.
     LINK_REPORTS = crate::raft::LINK_REPORTS_LEVEL, "a broker outside the connected majority sends its clients to other brokers";
     /// Adds a flag of the appends with checksums, and an envelope in a partition's transaction state.
     BOUNDED_SEQUENCE_CONFLICTS = 16, "order and deduplication resume after a producer reuses sequence numbers, and late copies of aborted batches are rejected";
     /// Adds three values of [`crate::partition::ProducerKind`], and a flag of the entries that a mirror writes.
     SDK_PRODUCERS = 16, "concurrent SDK calls share requests, and do not evict idempotency keys or Kafka producers";
+    /// Changes no format. It waits for the level because a downgrade cannot bring deleted records back.
+    RETENTION_SIZE_ROLLS = 16, "partitions stay close to their retention size, so records beyond it are deleted sooner";
+    /// Adds [`crate::queue::QueueSettings::set_by`], [`super::cron::CronCommand::PutWithUser`] and a snapshot section.
+    SET_BY = 16, "queues, subscriptions and cron schedules show who set their topics or destination";
 }
 
 /// The released builds, each with the highest level that it supports. Every release adds an entry. All of them

@@ -198,6 +198,10 @@ pub struct QueueSettings {
     /// feature level `INHERITED_TOPIC_READ`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub inherits_topic_read: bool,
+    /// The user who last set the topics, the URL or the dead-letter topic, only for display. Requires the feature level
+    /// `SET_BY`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub set_by: Option<String>,
 }
 
 impl QueueSettings {
@@ -273,6 +277,7 @@ impl Default for QueueSettings {
             next_group_by_topic: BTreeMap::new(),
             origin: QueueOrigin::default(),
             inherits_topic_read: false,
+            set_by: None,
         }
     }
 }
@@ -438,6 +443,8 @@ mod tests {
         let copy = QueueSettings { inherits_topic_read: true, ..QueueSettings::default() };
         let json = serde_json::to_string(&copy).unwrap();
         assert!(json.ends_with(r#""push":null,"inherits_topic_read":true}"#), "{json}");
+        let named = QueueSettings { set_by: Some("ann".into()), ..QueueSettings::default() };
+        assert!(serde_json::to_string(&named).unwrap().ends_with(r#""push":null,"set_by":"ann"}"#));
     }
 
     #[test]

@@ -217,6 +217,8 @@ document! {
         skipped_ticks: u64 = cron.skipped,
         /// Why ticks were skipped. Null once a later tick is written on time.
         skip_reason: Option<String> = cron.skip_reason,
+        /// The user who last set the topic. Null if unknown.
+        set_by: Option<String> = cron.set_by,
     } where {
         let cron = description.cron;
         let settings = CronSettings::clone(&cron.settings);

@@ -10,16 +10,18 @@ use wire::pb;
 use self::args::{CronCommand, CronDefinitionArgs};
 use super::format_helpers::non_empty;
 use super::record_format::format_preview;
+use super::set_by::SetBy;
 use crate::context::CommandContext;
 use crate::exit_codes::CommandFailure;
 use crate::output::{CommandOutput, Row, kind};
+use crate::terminal_escaping::escape_line;
 use crate::value_syntax::{format_duration_ms, time_text};
 
 kind! {
     CRONS = "crons" [
         name "NAME", topic "TOPIC", schedule "SCHEDULE", time_zone "TIME ZONE", state "STATE",
         "NEXT" = cron.next_ticks_ms.first().map_or_else(|| "-".to_owned(), |ms| time_text(*ms)),
-        last_tick_ms "LAST" Time, skipped_ticks "SKIPPED" Number
+        last_tick_ms "LAST" Time, skipped_ticks "SKIPPED" Number, set_by "SET BY"
     ] cron_row(cron: &pb::Cron, settings: &pb::CronSettings)
     name: "string", "name of the schedule" = cron.name;
     id: "string", "distinguishes the schedule from an earlier one with the same name" = cron.id;
@@ -39,6 +41,7 @@ kind! {
     last_tick_ms: "number or null", "last tick that was written" = cron.last_tick_ms;
     skipped_ticks: "number", "ticks that were skipped while the schedule was not paused" = cron.skipped_ticks;
     skip_reason: "string or null", "why ticks were skipped; null once a later one is written on time" = non_empty(&cron.skip_reason);
+    set_by: "string or null", "list and describe: user who last set the topic";
     deleted: "boolean", "delete: true if the schedule was deleted";
 }
 
@@ -67,7 +70,7 @@ pub(crate) async fn run(context: &CommandContext, command: CronCommand) -> Resul
             let request = pb::CreateCronRequest { name, settings, paused, dry_run };
             let cron = crons.create_cron(context.log_request("Crons/CreateCron", request)).await?;
             let next = format!("altair-cli cron trigger {}", cron.name);
-            context.out.show(details(&cron).suggest_next("created", dry_run, next))
+            context.out.show(details(&cron, None).suggest_next("created", dry_run, next))
         }
         CronCommand::Update { definition, reset } => {
             let mut request = update_request(definition);
@@ -80,12 +83,13 @@ pub(crate) async fn run(context: &CommandContext, command: CronCommand) -> Resul
             }
             let (next, dry_run) = (format!("altair-cli cron describe {}", request.name), request.dry_run);
             let cron = crons.update_cron(context.log_request("Crons/UpdateCron", request)).await?;
-            context.out.show(details(&cron).suggest_next("changed", dry_run, next))
+            context.out.show(details(&cron, None).suggest_next("changed", dry_run, next))
         }
         CronCommand::List { topic, watch } => context.watch(&watch, || list(context, topic.as_deref())).await,
         CronCommand::Describe { name } => {
             let request = context.log_request("Crons/DescribeCron", pb::DescribeCronRequest { name });
-            context.out.show(details(&crons.describe_cron(request).await?))
+            let cron = crons.describe_cron(request).await?;
+            context.out.show(details(&cron, Some(&SetBy::for_crons(context).await?)))
         }
         CronCommand::Pause(args) => {
             context.show_each(&CRONS, &args.names, async |name: &str| set_paused(name, true).await).await
@@ -116,7 +120,9 @@ pub(crate) async fn run(context: &CommandContext, command: CronCommand) -> Resul
 }
 
 async fn list(context: &CommandContext, topic: Option<&str>) -> Result<(), CommandFailure> {
-    let mut rows: Vec<Row> = context.client()?.crons().list().await?.iter().map(row).collect();
+    let crons = context.client()?.crons().list().await?;
+    let set_by = SetBy::for_crons(context).await?;
+    let mut rows: Vec<Row> = crons.iter().map(|cron| set_by.add_to_row(&CRONS, row(cron))).collect();
     rows.retain(|row| topic.is_none_or(|topic| row.json["topic"] == topic));
     let empty =
         "no cron schedules; next: altair-cli cron create sweep --topic chores --schedule '@every 10s'";
@@ -156,7 +162,7 @@ fn row(cron: &pb::Cron) -> Row {
     cron_row(cron, &cron.settings.clone().unwrap_or_default())
 }
 
-fn details(cron: &pb::Cron) -> CommandOutput {
+fn details(cron: &pb::Cron, set_by: Option<&SetBy>) -> CommandOutput {
     let settings = cron.settings.clone().unwrap_or_default();
     // An interval is the same in every time zone.
     let schedule = match settings.schedule.starts_with("@every") {
@@ -178,6 +184,11 @@ fn details(cron: &pb::Cron) -> CommandOutput {
     );
     lines.extend((settings.ttl_ms > 0).then(|| ("ttl", format_duration_ms(settings.ttl_ms))));
     lines.extend(settings.catch_up_ms.map(|ms| ("catch-up", format_duration_ms(ms))));
+    let mut row = row(cron);
+    if let Some(set_by) = set_by {
+        lines.extend(set_by.user(&cron.name).map(|user| ("set by", escape_line(user).into_owned())));
+        row = set_by.add_to_row(&CRONS, row);
+    }
     lines.extend(cron.last_tick_ms.map(|ms| ("last tick", time_text(ms))));
     let reason = non_empty(&cron.skip_reason)
         .map(|reason| format!(", most recently because {reason}"))
@@ -186,7 +197,7 @@ fn details(cron: &pb::Cron) -> CommandOutput {
     let labels = std::iter::once("next ticks").chain(std::iter::repeat(""));
     lines.extend(labels.zip(cron.next_ticks_ms.iter().map(|ms| time_text(*ms))));
     let lines: Vec<String> = lines.into_iter().map(|(label, text)| format!("{label:<12}{text}")).collect();
-    CommandOutput::single(&CRONS, row(cron)).detail(lines.join("\n"))
+    CommandOutput::single(&CRONS, row).detail(lines.join("\n"))
 }
 
 fn text(bytes: Option<&Bytes>) -> Option<&str> {

@@ -9,6 +9,7 @@ use super::super::format_helpers::{
     check_item_error, format_record_count, format_time_lag, non_empty, nonzero_time,
 };
 use super::super::queue::{lookups::describe_queues, output_format as queue};
+use super::super::set_by::SetBy;
 use super::group_kind_lookup::GroupScope;
 use super::output_format::{GROUPS, format_state, group_row, partition_row};
 use super::queue_members::list_queue_members;
@@ -25,11 +26,12 @@ pub(super) async fn run(
     let by_mode = scope.resolve(context, names).await?;
     let streams = describe_groups(context, by_mode.streams).await?;
     let queues = describe_queues(context, &by_mode.queues).await?;
+    let set_by = SetBy::for_queues(context, &queues).await?;
     let mut sections: Vec<String> = streams.iter().map(format_group).collect();
     let mut rows = Vec::with_capacity(queues.len());
     for (description, members) in queues.iter().zip(list_queue_members(context, &queues).await?) {
         let members: Vec<Value> = members.iter().flatten().map(queue_member_json).collect();
-        sections.push(queue::format_queue(description));
+        sections.push(set_by.add_to_text(&description.name, queue::format_queue(description)));
         if !members.is_empty() {
             let to_row = |member: &Value| Row::from_json(&QUEUE_MEMBERS, member.clone());
             let table = render(&QUEUE_MEMBERS, &members.iter().map(to_row).collect::<Vec<_>>(), false);
@@ -37,7 +39,7 @@ pub(super) async fn run(
         }
         let mut json = queue::queue_json(description);
         merge_json(&mut json, json!({ "member_count": members.len(), "members": members }));
-        rows.push(Row::from_json(&GROUPS, json));
+        rows.push(set_by.add_to_row(&GROUPS, Row::from_json(&GROUPS, json)));
     }
     let (details, queues) = (sections.join("\n\n"), rows);
     context.out.show(

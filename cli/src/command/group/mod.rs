@@ -1,10 +1,12 @@
-//! The `group` command: create, update, list, describe, lag, seek, delete, pause and resume.
+//! The `group` command: create, update, list, describe, lag, seek, delete, delete-offsets, pause and resume.
 
 pub(crate) mod args;
 mod create;
+mod delete_offsets;
 mod describe;
 mod group_kind_lookup;
 mod lag;
+pub(super) mod name_conflict;
 mod output_format;
 mod queue_members;
 pub(super) mod queue_seek;
@@ -15,10 +17,11 @@ use wire::pb;
 
 use self::args::GroupSubcommand;
 pub(crate) use self::group_kind_lookup::GroupScope;
-use self::output_format::{GROUPS, LAGS, PARTITION_LAGS, SEEKS, group_row};
+use self::output_format::{DELETED_OFFSETS, GROUPS, LAGS, PARTITION_LAGS, SEEKS, group_row};
 use self::queue_members::{list_queue_members, with_member_count};
 use super::format_helpers::warn_if_stale;
 use super::queue::output_format as queue;
+use super::set_by::SetBy;
 use crate::context::CommandContext;
 use crate::exit_codes::CommandFailure;
 use crate::output::{CommandOutput, Row};
@@ -30,6 +33,7 @@ pub(crate) async fn run(
 ) -> Result<(), CommandFailure> {
     let kind = match &command {
         GroupSubcommand::Seek(_) => &SEEKS,
+        GroupSubcommand::DeleteOffsets(_) => &DELETED_OFFSETS,
         GroupSubcommand::Lag { partitions: true, .. } => &PARTITION_LAGS,
         GroupSubcommand::Lag { .. } => &LAGS,
         _ => &GROUPS,
@@ -54,6 +58,7 @@ pub(crate) async fn run(
         GroupSubcommand::Delete { names, yes, dry_run } => {
             update_delete_pause::delete(context, scope, &names, yes, dry_run).await
         }
+        GroupSubcommand::DeleteOffsets(args) => delete_offsets::run(context, &args).await,
         GroupSubcommand::Pause { names } => update_delete_pause::pause(context, scope, &names, true).await,
         GroupSubcommand::Resume { names } => update_delete_pause::pause(context, scope, &names, false).await,
     }
@@ -102,8 +107,9 @@ async fn queue_rows(
     queues: &[pb::QueueDescription],
 ) -> Result<Vec<Row>, CommandFailure> {
     let members = list_queue_members(context, queues).await?;
+    let set_by = SetBy::for_queues(context, queues).await?;
     let rows = queues.iter().zip(members).map(|(description, members)| {
         Row::from_json(&GROUPS, with_member_count(queue::summary_json(description), members.as_deref()))
     });
-    Ok(rows.collect())
+    Ok(rows.map(|row| set_by.add_to_row(&GROUPS, row)).collect())
 }

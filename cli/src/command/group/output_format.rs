@@ -8,7 +8,7 @@ use crate::output::kind;
 kind! {
     pub(super) GROUPS = "groups" [
         group_id "GROUP", mode "MODE", state "STATE" = format_state(group), member_count "MEMBERS" Number,
-        partition_count "PARTITIONS" Number, topics "TOPICS", assignor "ASSIGNOR" + wide,
+        partition_count "PARTITIONS" Number, topics "TOPICS", set_by "SET BY", assignor "ASSIGNOR" + wide,
         generation "GENERATION" Number + wide
     ] group_row(group: &pb::GroupSummary)
     group_id: "string", "group ID" = group.group_id;
@@ -40,6 +40,7 @@ kind! {
              committed_ms, log_start_offset, high_watermark, lag_records, lag_ms, lost_records; for a queue \
              also leased_records, waiting_records, error";
     created_ms: "number or null", "queue: creation time in milliseconds since the Unix epoch";
+    set_by: "string or null", "queue, in list and describe: user who last set the topics or the destination";
     paused_reason: "string or null", "queue: reason why it is paused";
     paused_ms: "number or null", "queue: time when it was paused";
     leased_records: "number", "queue: records in flight (leased to workers)";
@@ -103,6 +104,16 @@ kind! {
     after: "number", "committed offset after the reset" = entry.after;
     log_start_offset: "number", "offset of the oldest retained record" = entry.log_start_offset;
     high_watermark: "number", "offset after the last committed record" = entry.high_watermark;
+    dry_run: "boolean", "true if nothing was changed" = dry_run;
+}
+
+kind! {
+    pub(super) DELETED_OFFSETS = "partitions" [
+        partition "PARTITION" TopicPartition, committed_offset "OFFSET" Number
+    ] deleted_offset_row(entry: &pb::CommittedOffset, dry_run: bool)
+    topic: "string", "topic name" = entry.topic;
+    partition: "number", "partition number" = entry.partition;
+    committed_offset: "number", "committed offset before the deletion" = entry.offset;
     dry_run: "boolean", "true if nothing was changed" = dry_run;
 }
 

@@ -13,6 +13,7 @@ use self::output_format::{SUBSCRIPTIONS, row};
 use super::group::queue_seek;
 use super::queue::lookups::describe_queues;
 use super::queue::output_format::{ATTEMPTS, attempt_row, format_queue};
+use super::set_by::SetBy;
 use crate::context::CommandContext;
 use crate::exit_codes::{CommandFailure, ERROR};
 use crate::output::{CommandOutput, Row};
@@ -70,20 +71,19 @@ async fn describe_matching(
 
 async fn list(context: &CommandContext, filter: Option<&str>) -> Result<(), CommandFailure> {
     let subscriptions = describe_matching(context, filter).await?;
+    let set_by = SetBy::for_queues(context, &subscriptions).await?;
+    let rows = subscriptions.iter().map(|queue| set_by.add_to_row(&SUBSCRIPTIONS, row(queue))).collect();
     let empty_message = "no subscriptions; next: altair-cli sub create billing --topic orders --url https://shop.example/orders";
-    context.out.show(
-        CommandOutput::list(&SUBSCRIPTIONS, subscriptions.iter().map(row).collect())
-            .note_if_empty(empty_message),
-    )
+    context.out.show(CommandOutput::list(&SUBSCRIPTIONS, rows).note_if_empty(empty_message))
 }
 
 async fn describe(context: &CommandContext, names: &[String]) -> Result<(), CommandFailure> {
     let subscriptions = describe_queues(context, names).await?;
-    let details = subscriptions.iter().map(format_queue).collect::<Vec<_>>().join("\n\n");
-    context.out.show(
-        CommandOutput::single_or_list(&SUBSCRIPTIONS, subscriptions.iter().map(row).collect())
-            .detail(details),
-    )
+    let set_by = SetBy::for_queues(context, &subscriptions).await?;
+    let rows = subscriptions.iter().map(|queue| set_by.add_to_row(&SUBSCRIPTIONS, row(queue))).collect();
+    let format = |queue: &pb::QueueDescription| set_by.add_to_text(&queue.name, format_queue(queue));
+    let details = subscriptions.iter().map(format).collect::<Vec<_>>().join("\n\n");
+    context.out.show(CommandOutput::single_or_list(&SUBSCRIPTIONS, rows).detail(details))
 }
 
 async fn test_endpoint(context: &CommandContext, name: String) -> Result<(), CommandFailure> {

@@ -8,7 +8,7 @@ use crate::output::{Row, kind};
 kind! {
     pub(super) SUBSCRIPTIONS = "subscriptions" [
         group_id "SUBSCRIPTION", topics "TOPICS", state "STATE", lag_records "BACKLOG" Count, lag_ms "LAG TIME" Lag,
-        dead_letters "DEAD LETTERS" Count, "ENDPOINT", paused_reason "PAUSE REASON" + wide
+        dead_letters "DEAD LETTERS" Count, "ENDPOINT", set_by "SET BY", paused_reason "PAUSE REASON" + wide
     ]
     group_id: "string", "subscription name, which is also its group ID";
     mode: "string", "keyed-queue if records are delivered in order per key, otherwise queue";
@@ -18,6 +18,7 @@ kind! {
     paused_ms: "number or null", "time when delivery was paused, in milliseconds since the Unix epoch";
     created_ms: "number or null", "creation time in milliseconds since the Unix epoch";
     topics: "array of string", "subscribed topics and patterns";
+    set_by: "string or null", "list and describe: user who last set the topics or the destination";
     lag_records: "number or null", "records that the endpoint has not accepted yet; null if a leader did not respond";
     lag_ms: "number or null", "age of the oldest undelivered record";
     leased_records: "number", "records in flight";

@@ -105,6 +105,7 @@ impl QueueLayer {
                 paused,
                 next_ms,
                 evaluated_ms: now_ms,
+                set_by: self.access.storable_user_name(context.principal.name()),
                 ..Cron::default()
             };
             self.validate_cron_record(&image, &cron)?;
@@ -141,6 +142,7 @@ impl QueueLayer {
                 if new.topic != cron.settings.topic {
                     // The readers of the new topic will see the schedule's record.
                     self.access.authorize(&context, Operation::DescribeCron, &cron.settings.topic)?;
+                    cron.set_by = self.access.storable_user_name(context.principal.name());
                 }
                 let next_ms = validate(&cron.name, &new, now_ms.max(cron.last_ms.unwrap_or(0)))?;
                 let has_new_ticks =
@@ -360,7 +362,7 @@ impl QueueLayer {
     }
 
     async fn put_cron(&self, cron: &Cron, expected_next_ms: i64, deadline: Instant) -> Result<(), ApiError> {
-        let command = Command::Cron(CronCommand::Put { cron: Box::new(cron.clone()), expected_next_ms });
+        let command = Command::Cron(CronCommand::put(cron.clone(), expected_next_ms));
         self.access.propose_metadata(command, deadline).await.map(drop)
     }
 

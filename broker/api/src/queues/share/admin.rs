@@ -135,6 +135,9 @@ impl QueueLayer {
         topics: &[String],
     ) -> Result<(), ApiError> {
         let has_gained = add_topics(image, settings, topics)?;
+        if has_gained {
+            settings.set_by = self.access.storable_user_name(context.principal.name());
+        }
         match settings.dead_letters.as_deref() {
             Some(dlq_topic) if has_gained => {
                 let write = (AclOperation::Write, ResourceKind::Topic);

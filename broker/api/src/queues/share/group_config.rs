@@ -125,6 +125,7 @@ impl QueueLayer {
                     self.authorize_settings(&context, &image, &group, &queue.settings)?;
                     check_dead_letters_enabled(&image, &queue.settings)?;
                 }
+                self.access.update_set_by(&context, &previous, &mut queue.settings);
                 validate_settings::check_dlq_topic(&image, &queue.settings)?;
                 validate_target_topics::check_targets(&image, &group, &queue.settings)?;
                 if !has_level && !config.fits_in_queue(&self.group_defaults(&group)) {

@@ -15,7 +15,10 @@ impl MetadataState {
         command: &CronCommand,
     ) -> Result<CommandReply, MetadataCommandError> {
         match command {
-            CronCommand::Put { cron, expected_next_ms } => self.put_cron(cron, *expected_next_ms)?,
+            CronCommand::Put { cron, expected_next_ms } => self.put_cron(cron, *expected_next_ms, None)?,
+            CronCommand::PutWithUser { cron, expected_next_ms, set_by } => {
+                self.put_cron(cron, *expected_next_ms, Some(set_by.clone()))?;
+            }
             CronCommand::Delete { name, id } => {
                 if self.image.crons.get(name).is_some_and(|cron| cron.id == *id) {
                     Arc::make_mut(&mut self.image.crons).remove(name);
@@ -29,7 +32,12 @@ impl MetadataState {
         Ok(CommandReply::Done)
     }
 
-    fn put_cron(&mut self, cron: &Cron, expected_next_ms: i64) -> Result<(), MetadataCommandError> {
+    fn put_cron(
+        &mut self,
+        cron: &Cron,
+        expected_next_ms: i64,
+        set_by: Option<String>,
+    ) -> Result<(), MetadataCommandError> {
         let name = cron.name.clone();
         match self.image.crons.get(&name) {
             // This is a retry of a creation that was already applied.
@@ -47,7 +55,7 @@ impl MetadataState {
         if cron.settings.bytes() > CRON_BYTES_MAX {
             return Err(out_of_bounds("the size of a cron schedule", cron.settings.bytes(), CRON_BYTES_MAX));
         }
-        Arc::make_mut(&mut self.image.crons).insert(name, cron.clone());
+        Arc::make_mut(&mut self.image.crons).insert(name, Cron { set_by, ..cron.clone() });
         Ok(())
     }
 

@@ -68,6 +68,8 @@ pub(crate) const RECOVERIES: u8 = 28;
 pub(crate) const REINSTATED_REPLICAS: u8 = 29;
 /// Envelope kind of a snapshot section with the offset gaps of partitions.
 pub(crate) const OFFSET_GAPS: u8 = 30;
+/// Snapshot part with the user who set the topic of each cron schedule.
+pub(crate) const CRON_USERS: u8 = 31;
 
 /// Encodes `value` in an envelope of the given kind.
 ///

@@ -143,6 +143,8 @@ impl AppliedMetadataState {
             codec::append(codec::INDEXED_NAMES, &*image.indexed_names, &mut bytes)?;
         }
         codec::append_list(codec::CRONS, image.crons.values(), &mut bytes)?;
+        let cron_users = image.crons.values().filter_map(|cron| Some((&cron.name, cron.set_by.as_ref()?)));
+        codec::append_list(codec::CRON_USERS, cron_users, &mut bytes)?;
         codec::append_list(codec::LOG_STARTS, &image.reported_log_starts, &mut bytes)?;
         codec::append_list(codec::RECOVERIES, &image.recoveries, &mut bytes)?;
         codec::append_list(codec::REINSTATED_REPLICAS, &image.reinstated_replicas, &mut bytes)?;
@@ -297,6 +299,13 @@ impl SnapshotDecoder {
                 let crons: Vec<Cron> = part.decode()?;
                 Arc::make_mut(&mut image.crons)
                     .extend(crons.into_iter().map(|cron| (cron.name.clone(), cron)));
+            }
+            codec::CRON_USERS => {
+                for (name, user) in part.decode::<Vec<(String, String)>>()? {
+                    let cron = Arc::make_mut(&mut image.crons).get_mut(&name);
+                    cron.ok_or(MetadataDecodeError::Inconsistent("unknown cron schedule"))?.set_by =
+                        Some(user);
+                }
             }
             codec::LOG_STARTS => image.reported_log_starts.extend(part.decode::<Vec<_>>()?),
             codec::RECOVERIES => image.recoveries.extend(part.decode::<Vec<_>>()?),

@@ -43,6 +43,7 @@ pub(crate) fn settings_to_proto(settings: &QueueSettings) -> pb::QueueSettings {
         next_group_by_topic: _,
         origin: _,
         inherits_topic_read: _,
+        set_by: _,
     } = settings;
     let Backoff { first_ms, max_ms } = *backoff;
     let names = topics.topics.iter().cloned();

@@ -150,6 +150,7 @@ macro_rules! settings {
                     lease: None,
                     push: None,
                     requires_topic_read: false,
+                    source_set_by: None,
                 }
             }
         }

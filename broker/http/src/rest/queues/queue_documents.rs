@@ -26,6 +26,8 @@ document! {
         paused_ms: Option<i64> = paused.map(|paused| paused.since_ms),
         /// When the queue was created, as Unix time in milliseconds.
         created_ms: i64 = found.queue.created_ms,
+        /// The user who last set the topics, the URL or the dead-letter topic. Null if unknown.
+        set_by: Option<String> = settings.set_by.clone(),
         /// Number of unacknowledged records (the backlog). Null if a leader did not respond or the leaders
         /// were not queried, as in responses to changes.
         lag_records: Option<u64> = sum(|one| one.lag_records),
@@ -96,7 +98,7 @@ document! {
     } where {
         let QueueSettings {
             lease_ms, max_attempts, backoff, ttl_ms, dead_letters, discard, filter,
-            topics: _, mode: _, start: _, paused: _, push: _,
+            topics: _, mode: _, start: _, paused: _, push: _, set_by: _,
             next_group: _, next_group_by_topic: _, auto_created: _, origin: _, inherits_topic_read: _,
         } = settings;
         let Backoff { first_ms, max_ms } = *backoff;

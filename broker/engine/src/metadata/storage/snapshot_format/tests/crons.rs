@@ -12,7 +12,7 @@ fn cron(number: u128, bytes: usize) -> Cron {
 }
 
 fn put(cron: Cron, expected_next_ms: i64) -> Command {
-    Command::Cron(CronCommand::Put { cron: Box::new(cron), expected_next_ms })
+    Command::Cron(CronCommand::put(cron, expected_next_ms))
 }
 
 fn advance(cron: &Cron, to_ms: i64) -> Command {
@@ -79,4 +79,18 @@ fn crons_have_a_stable_format() {
     assert!(bytes.ends_with(golden), "{:x?}", &bytes[before.len()..]);
     let entry = encode_commands(&[advance(&cron(1, 4), 20)]).unwrap();
     assert!(entry.ends_with(b"\x01\x01\x14\x28\x01\x02\0\x16"), "{entry:?}");
+}
+
+#[test]
+fn cron_user_has_a_stable_format_and_survives_a_tick_and_a_snapshot() {
+    let (mut applied, cron) = (sample_state(), Cron { set_by: Some("ann".into()), ..cron(1, 4) });
+    assert!(encode_commands(&[put(cron.clone(), 0)]).unwrap().ends_with(b"\x14\0\0\0\0\0\x03ann"));
+    let index = applied.state.image().version;
+    for command in [put(cron.clone(), 0), advance(&cron, 20)] {
+        applied.state.apply(index, &command).unwrap();
+    }
+    let bytes = applied.encode_snapshot().unwrap();
+    assert!(bytes.ends_with(b"\x01\x011\x03ann"));
+    let restored = AppliedMetadataState::decode_snapshot(&bytes).unwrap().state;
+    assert_eq!(restored.image().crons.get("1").unwrap().set_by, cron.set_by);
 }
