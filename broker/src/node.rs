@@ -187,7 +187,7 @@ impl Node {
         let push = start_push(&api, &env, &config, groups.peers().time(), push_metrics);
         let mirrors =
             MirrorService::start(api.clone(), env.clone(), kafka_source::open_source, &mirror_metrics);
-        let frontends = open_frontends(frontends, &api, &config, tls, &env.tasks)?;
+        let frontends = open_frontends(frontends, &api, &config, tls, &env)?;
         log_startup(&config, &addresses, started_at);
         Ok(Self {
             api,
@@ -435,15 +435,15 @@ fn open_frontends(
     api: &Api,
     config: &BrokerConfig,
     tls: Option<Arc<BrokerTlsContext>>,
-    tasks: &TaskScope,
+    env: &Env,
 ) -> Result<Vec<RunningFrontend>, BrokerStartError> {
     if let Some(tls) = &tls {
-        tls_cert_reloading::spawn_reloader(&config.tls, tls, api, &tasks.child("certificates"));
+        tls_cert_reloading::spawn_reloader(tls.clone(), config.has_peer_seeds(), api, env);
     }
     let open = |frontend: BoundFrontend| {
         let name = frontend.name();
         let open_error = BrokerStartError::wrap(None, format!("cannot start the {name} frontend"));
-        frontend.open(api, tls.clone(), tasks.child(name)).map_err(open_error)
+        frontend.open(api, tls.clone(), env.tasks.child(name)).map_err(open_error)
     };
     frontends.into_iter().map(open).collect()
 }

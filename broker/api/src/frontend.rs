@@ -336,7 +336,7 @@ impl ClientAcceptor {
                 Some(tls) => {
                     let accepted = tokio::select! {
                         () = stop.cancelled() => return,
-                        accepted = tls.accept(stream, handler.alpn_protocol()) => accepted,
+                        accepted = tls.accept(stream, handler.alpn_protocol(), peer_addr.ip()) => accepted,
                     };
                     match accepted {
                         Ok(AcceptedConnection { stream, is_encrypted: is_private, user }) => (stream, ConnectionTlsInfo { is_private, user }),
@@ -381,7 +381,9 @@ impl ClientAcceptor {
     ) -> io::Result<()> {
         let (handler, mut tls_info) = (&self.handler, ConnectionTlsInfo::default());
         if let Some(tls) = &self.tls {
-            let accepted = timeout(REJECTION_TIMEOUT, tls.accept(stream, handler.alpn_protocol())).await??;
+            let accepted =
+                timeout(REJECTION_TIMEOUT, tls.accept(stream, handler.alpn_protocol(), peer_addr.ip()))
+                    .await??;
             (stream, tls_info) = (
                 accepted.stream,
                 ConnectionTlsInfo { is_private: accepted.is_encrypted, user: accepted.user },

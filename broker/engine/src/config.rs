@@ -338,9 +338,13 @@ section! {
         pub cert: String as StringSetting [AllowedRange::Any] = String::new();
         /// PEM file with the private key for `tls.cert`.
         pub key: String as StringSetting [AllowedRange::Any] = String::new();
-        /// PEM file with the trusted certificate authorities (CAs). Any holder of a server certificate issued
-        /// by one of these CAs is trusted as a broker.
+        /// PEM file with the certificate authorities (CAs) that are trusted for brokers and clients. Any of
+        /// their certificates can join as a broker, unless its extended key usage excludes server or client
+        /// authentication.
         pub ca: String as StringSetting [AllowedRange::Any] = String::new();
+        /// PEM file with additional CAs that are trusted only for client certificates. Their certificates
+        /// cannot join as a broker.
+        pub clients_ca: String as StringSetting [AllowedRange::Any] = String::new();
         /// PEM file with a separate certificate to present to clients, for example one from a public CA,
         /// which is valid only for server authentication. If empty, `tls.cert` is presented.
         pub clients_cert: String as StringSetting [AllowedRange::Any] = String::new();

@@ -24,6 +24,9 @@ use x509_parser::pem::Pem;
 const KEY_ALGORITHM: &rcgen::SignatureAlgorithm = &rcgen::PKCS_ECDSA_P256_SHA256;
 /// Common name of the CA certificate.
 const CA_COMMON_NAME: &str = "Altair cluster";
+/// File names, without the extension, of the CAs for `tls.ca` and `tls.clients_ca`.
+const CLUSTER_CA: &str = "ca";
+const CLIENTS_CA: &str = "clients-ca";
 /// Validity periods of the CA and of the certificates that it issues.
 const CA_VALIDITY: Duration = Duration::from_secs(10 * 365 * 86_400);
 const CERT_VALIDITY: Duration = Duration::from_secs(825 * 86_400);
@@ -44,6 +47,14 @@ pub(super) enum CertsCommand {
     /// certificate
     #[command(after_help = "Example: altair certs user alice --out certs")]
     User(IssueUserCertArgs),
+    /// Create a separate CA for tls.clients_ca, which then signs the certificates of users. Its key cannot
+    /// issue broker certificates
+    #[command(after_help = "Example: altair certs clients-ca --out certs")]
+    ClientsCa {
+        /// Output directory
+        #[arg(long, value_name = "FOLDER", default_value = "certs")]
+        out: PathBuf,
+    },
 }
 
 #[derive(Debug, Args)]
@@ -74,6 +85,7 @@ pub(super) fn run(command: &CertsCommand) -> Result<ExitCode> {
     let message = match command {
         CertsCommand::Create(CreateCertsArgs { out, hosts }) => create(out, hosts)?,
         CertsCommand::User(IssueUserCertArgs { name, out }) => create_user_cert(out, name)?,
+        CertsCommand::ClientsCa { out } => create_clients_ca(out)?,
     };
     writeln!(io::stdout(), "{message}")?;
     Ok(ExitCode::SUCCESS)
@@ -101,7 +113,7 @@ pub(crate) fn create(out: &Path, hosts: &[String]) -> Result<String> {
     }
     params.extended_key_usages =
         vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-    issue_certificate(out, "broker", &params)?;
+    issue_certificate(out, CLUSTER_CA, "broker", params)?;
     let dir = out.display();
     Ok(format!(
         "wrote certificates for {} to {dir}\n\ntls:\n  mode: required\n  cert: \
@@ -110,15 +122,33 @@ pub(crate) fn create(out: &Path, hosts: &[String]) -> Result<String> {
     ))
 }
 
+fn has_clients_ca(out: &Path) -> bool {
+    ["crt", "key"].iter().any(|extension| out.join(CLIENTS_CA).with_extension(extension).exists())
+}
+
+fn create_clients_ca(out: &Path) -> Result<String> {
+    let dir = out.display();
+    ensure!(!has_clients_ca(out), "{dir} already has a CA for clients: set --out to another directory");
+    std::fs::create_dir_all(out).with_context(|| format!("creating {dir}"))?;
+    let (mut params, key) = (ca_params()?, KeyPair::generate_for(KEY_ALGORITHM)?);
+    params.distinguished_name.push(DnType::CommonName, "Altair clients");
+    write_key(&out.join(CLIENTS_CA).with_extension("key"), &key)?;
+    write_file(&out.join(CLIENTS_CA).with_extension("crt"), &params.self_signed(&key)?.pem())?;
+    Ok(format!("wrote a CA for clients to {dir}\n\ntls:\n  clients_ca: {dir}/{CLIENTS_CA}.crt"))
+}
+
 fn create_user_cert(out: &Path, name: &str) -> Result<String> {
     let is_valid_file_name = !name.is_empty() && !name.starts_with('.') && !name.contains(['/', '\0']);
     ensure!(
-        is_valid_file_name && !["ca", "broker", "*"].contains(&name) && !name.starts_with("role:"),
+        is_valid_file_name
+            && ![CLUSTER_CA, CLIENTS_CA, "broker", "*"].contains(&name)
+            && !name.starts_with("role:"),
         "invalid user name for a certificate: {name:?}"
     );
     let mut params = cert_params(name, &[])?;
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-    issue_certificate(out, name, &params)?;
+    let ca = if has_clients_ca(out) { CLIENTS_CA } else { CLUSTER_CA };
+    issue_certificate(out, ca, name, params)?;
     let dir = out.display();
     Ok(format!(
         "to authenticate as {name}, set ALTAIR_CERT={dir}/{name}.crt ALTAIR_KEY={dir}/{name}.key \
@@ -149,18 +179,29 @@ fn now() -> OffsetDateTime {
     std::time::SystemTime::now().into()
 }
 
-/// Generates a key pair, signs a certificate for it with the CA in `out`, and writes both files.
-fn issue_certificate(out: &Path, name: &str, params: &CertificateParams) -> Result<()> {
-    let key_file = out.join("ca.key");
+/// Generates a key pair, signs a certificate for it with the CA `ca` in `out`, and writes both files.
+fn issue_certificate(out: &Path, ca: &str, name: &str, mut params: CertificateParams) -> Result<()> {
+    let [key_file, ca_file] = ["key", "crt"].map(|extension| out.join(ca).with_extension(extension));
     let key = std::fs::read_to_string(&key_file).with_context(|| {
         format!(
-            "no certificate authority found in {}: set --out to the directory that contains ca.key, or \
+            "no certificate authority found in {}: set --out to the directory that contains {ca}.key, or \
              create one with altair certs create",
             out.display()
         )
     })?;
-    let key = KeyPair::from_pem(&key).context("ca.key is not a valid private key")?;
-    let issuer = load_ca_params(&out.join("ca.crt"), &key)?;
+    let key = KeyPair::from_pem(&key).with_context(|| format!("{ca}.key is not a valid private key"))?;
+    ensure!(ca == CLUSTER_CA || ca_file.exists(), "{} is missing", ca_file.display());
+    let issuer = load_ca_params(&ca_file, &key)?;
+    let ca_end = issuer.not_after.date();
+    ensure!(
+        issuer.not_after > now(),
+        "{} expired on {ca_end}: create a new certificate authority in an empty directory",
+        ca_file.display()
+    );
+    if issuer.not_after < params.not_after {
+        writeln!(io::stderr(), "warning: the certificate expires on {ca_end}, together with its CA")?;
+        params.not_after = issuer.not_after;
+    }
     let key_pair = KeyPair::generate_for(KEY_ALGORITHM)?;
     let certificate = params.signed_by(&key_pair, &Issuer::new(issuer, key))?;
     let files = ["key", "crt"].map(|extension| out.join(format!("{name}.{extension}")));
@@ -181,18 +222,26 @@ fn load_ca_params(ca_file: &Path, key: &KeyPair) -> Result<CertificateParams> {
     let has_key = |pem: &Pem| {
         pem.parse_x509().is_ok_and(|ca| *ca.public_key().subject_public_key.data == *key.public_key_raw())
     };
-    let pem = Pem::iter_from_buffer(&bundle).map_while(Result::ok).find(has_key).with_context(|| {
-        format!("ca.key does not belong to {}: use the key of that certificate authority", ca_file.display())
+    // A renewed CA can appear twice.
+    let versions = Pem::iter_from_buffer(&bundle).map_while(Result::ok).filter(has_key);
+    let latest = versions.max_by_key(|pem| pem.parse_x509().ok().map(|ca| ca.validity().not_after));
+    let pem = latest.with_context(|| {
+        format!(
+            "{} does not belong to {}: use the key of that certificate authority",
+            ca_file.with_extension("key").display(),
+            ca_file.display()
+        )
     })?;
     let ca = pem.parse_x509()?;
     issuer_params(&ca).with_context(|| format!("the subject of {} is not supported", ca_file.display()))
 }
 
-/// Copies the subject and key ID of a CA, which another tool such as Helm may have created. Verifiers compare
+/// Copies the subject, expiry and key ID of a CA, which another tool such as Helm may have created. Verifiers compare
 /// names byte by byte, so each attribute keeps its string type.
 fn issuer_params(ca: &X509Certificate<'_>) -> Option<CertificateParams> {
     let mut params = CertificateParams::default();
     params.distinguished_name = rcgen::DistinguishedName::new();
+    params.not_after = ca.validity().not_after.to_datetime();
     for attribute in ca.subject().iter_attributes() {
         let oid: Vec<u64> = attribute.attr_type().iter()?.collect();
         let text = attribute.as_str().ok()?;
@@ -243,6 +292,45 @@ mod tests {
         std::fs::rename(out.join("saved"), out.join("ca.key")).unwrap();
         create(out, &hosts).unwrap();
         assert!(read()[0] == before[0] && read()[1] != before[1]);
+    }
+
+    fn read_pem(file: &Path) -> Pem {
+        x509_parser::pem::parse_x509_pem(&std::fs::read(file).unwrap()).unwrap().1
+    }
+
+    #[test]
+    fn certificate_does_not_outlive_its_ca() {
+        let dir = tempfile::tempdir().unwrap();
+        let (out, key) = (dir.path(), KeyPair::generate_for(KEY_ALGORITHM).unwrap());
+        write_key(&out.join("ca.key"), &key).unwrap();
+        let ca_until = |end| {
+            let mut params = ca_params().unwrap();
+            params.not_after = end;
+            params.self_signed(&key).unwrap().pem()
+        };
+        let expired = ca_until(now() - Duration::from_secs(60));
+        write_file(&out.join("ca.crt"), &expired).unwrap();
+        for result in [create(out, &[]), create_user_cert(out, "ann")] {
+            assert!(result.unwrap_err().to_string().contains("expired on"));
+        }
+        assert!(!out.join("broker.key").exists());
+        let end = now() + CERT_VALIDITY / 2;
+        write_file(&out.join("ca.crt"), &(expired + &ca_until(end))).unwrap();
+        create(out, &[]).unwrap();
+        let broker = read_pem(&out.join("broker.crt"));
+        assert_eq!(broker.parse_x509().unwrap().validity().not_after.timestamp(), end.unix_timestamp());
+    }
+
+    #[test]
+    fn clients_ca_signs_only_user_certificates_and_is_never_replaced() {
+        let dir = tempfile::tempdir().unwrap();
+        let out = dir.path();
+        create_clients_ca(out).unwrap();
+        create(out, &[]).unwrap();
+        create_user_cert(out, "ann").unwrap();
+        let issuer = |file| read_pem(&out.join(file)).parse_x509().unwrap().issuer().to_string();
+        assert_eq!(["ann.crt", "broker.crt"].map(issuer), ["CN=Altair clients", "CN=Altair cluster"]);
+        assert!(create_clients_ca(out).is_err() && create_user_cert(out, CLIENTS_CA).is_err());
     }
 
     #[test]

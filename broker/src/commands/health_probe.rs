@@ -7,9 +7,9 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
-use broker::tls_cert_reloading;
+use broker::config::BrokerConfig;
 use clap::Args;
-use engine::runtime::BrokerTlsContext;
+use engine::runtime::{TlsMode, connect_for_health_probe};
 use local_cluster::supervise::{ProbeResponse, http_get, http_get_over};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -44,11 +44,8 @@ pub(crate) fn run(args: &HealthArgs) -> anyhow::Result<ExitCode> {
     let path = if args.live { "/health/live" } else { "/health/ready" };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     // With `--addr`, the broker's configuration may not be available here, so a load error just means no TLS.
-    let tls = args
-        .config
-        .load()
-        .map_or_else(|_| Ok(None), |loaded| tls_cert_reloading::load(&loaded.config.tls))?;
-    let response = runtime.block_on(get(tls.as_deref(), address, path, args.timeout));
+    let tls = args.config.load().map_or(TlsMode::Off, |loaded| loaded.config.tls.mode);
+    let response = runtime.block_on(get(tls, address, path, args.timeout));
     let response = response.with_context(|| format!("requesting {address}{path}"))?;
     if response.status != 200 {
         bail!("{address}{path} returned HTTP {}: {}", response.status, response.body.trim());
@@ -65,22 +62,31 @@ pub(super) async fn is_alive(address: SocketAddr, probe_timeout: Duration) -> bo
     })
 }
 
+/// Returns the `/health` document of the configured broker, or `None` if it does not respond.
+pub(super) async fn health_report(
+    config: &BrokerConfig,
+    probe_timeout: Duration,
+) -> Option<serde_json::Value> {
+    let response = get(config.tls.mode, config.http.addr, "/health", probe_timeout).await.ok()?;
+    serde_json::from_str(&response.body).ok()
+}
+
 /// Sends a GET request to a broker's HTTP listener.
-pub(super) async fn get(
-    tls: Option<&BrokerTlsContext>,
+async fn get(
+    tls: TlsMode,
     address: SocketAddr,
     path: &str,
     probe_timeout: Duration,
 ) -> io::Result<ProbeResponse> {
     let address = connect_address(address);
     match tls {
-        Some(tls) => timeout(probe_timeout, https_get(tls, address, path)).await?,
-        None => http_get(address, path, probe_timeout).await,
+        TlsMode::Both | TlsMode::Required => timeout(probe_timeout, https_get(address, path)).await?,
+        TlsMode::Off => http_get(address, path, probe_timeout).await,
     }
 }
 
-async fn https_get(tls: &BrokerTlsContext, address: SocketAddr, path: &str) -> io::Result<ProbeResponse> {
-    let stream = tls.connect_to_broker(Box::new(TcpStream::connect(address).await?), "http/1.1").await?;
+async fn https_get(address: SocketAddr, path: &str) -> io::Result<ProbeResponse> {
+    let stream = connect_for_health_probe(Box::new(TcpStream::connect(address).await?)).await?;
     http_get_over(stream, address, path).await
 }
 

@@ -40,12 +40,20 @@ impl ConfigViolationCollector {
     }
 }
 
+impl BrokerConfig {
+    /// Returns true if `cluster.seeds` names another broker.
+    #[must_use]
+    pub fn has_peer_seeds(&self) -> bool {
+        bootstrap_broker_count(self) > 1
+    }
+}
+
 pub(super) fn problems(config: &BrokerConfig) -> Vec<ConfigViolation> {
     let range_violation = |key: ConfigKeyInfo| Some((key.path, key.range_error?, String::new()));
     let mut violations =
         ConfigViolationCollector(config.keys().into_iter().filter_map(range_violation).collect());
     check_cluster(config, &mut violations);
-    let needs_peer_tls = config.tls.mode == TlsMode::Required && bootstrap_broker_count(config) > 1;
+    let needs_peer_tls = config.tls.mode == TlsMode::Required && config.has_peer_seeds();
     violations.add_if(
         needs_peer_tls && is_server_only(&config.tls),
         "tls.cert",

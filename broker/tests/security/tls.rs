@@ -1,5 +1,8 @@
 //! Tests TLS and mTLS, both from clients to brokers and between brokers.
 
+mod client_certificates;
+mod reloading;
+
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,7 +24,10 @@ struct TestCa(Issuer<'static, KeyPair>, String);
 
 impl TestCa {
     fn new() -> Self {
-        let mut params = CertificateParams::new(Vec::new()).unwrap();
+        Self::with_params(CertificateParams::default())
+    }
+
+    fn with_params(mut params: CertificateParams) -> Self {
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let key = KeyPair::generate().unwrap();
         let pem = params.self_signed(&key).unwrap().pem();
@@ -53,6 +59,14 @@ impl TestCa {
         let key = KeyPair::generate().unwrap();
         (params.signed_by(&key, &self.0).unwrap().pem(), key.serialize_pem())
     }
+}
+
+/// Returns the parameters of a certificate that is valid from the start of one year to the start of another.
+fn valid_between(start: i32, end: i32) -> CertificateParams {
+    let mut params = CertificateParams::default();
+    (params.not_before, params.not_after) =
+        (rcgen::date_time_ymd(start, 1, 1), rcgen::date_time_ymd(end, 1, 1));
+    params
 }
 
 /// The health check warns operators about certificate expiry before clients are affected.
@@ -138,7 +152,6 @@ async fn server_only_certificate_works_for_clients_but_not_between_brokers() {
     (config.tls.clients_cert, config.tls.clients_key) =
         (write_file("shown", &public_cert.0), write_file("shown.key", &public_cert.1));
     config.tls.ca = write_file("ca", &test_ca.1);
-    let tls = broker::tls_cert_reloading::load(&config.tls).unwrap().unwrap();
     let set = |key: &str, value: &str| (key.to_owned(), value.to_owned(), "--set".to_owned());
     let check_config = |cert: &str| {
         let seeds = "127.0.0.1:7501,127.0.0.1:7502";
@@ -162,7 +175,7 @@ async fn server_only_certificate_works_for_clients_but_not_between_brokers() {
     );
     // Connect the way a health probe does.
     let stream = TcpStream::connect(broker.node.addresses().http).await.unwrap();
-    assert!(tls.connect_to_broker(Box::new(stream), "http/1.1").await.is_ok());
+    assert!(engine::runtime::connect_for_health_probe(Box::new(stream)).await.is_ok());
     broker.stop().await;
 }
 
@@ -273,28 +286,34 @@ async fn tls_mode_both_accepts_plaintext_and_tls() {
     );
 }
 
-/// A certificate that is valid only for client authentication does not identify a peer broker.
+/// A certificate that is valid only for client authentication, or is from `tls.clients_ca`, does not identify a broker.
 #[tokio::test(flavor = "multi_thread")]
 async fn user_certificate_is_rejected_on_peer_port() {
     use engine::runtime::{Net as _, TcpNet, TlsPeerNetwork};
-    let test_ca = TestCa::new();
+    let (test_ca, clients_ca) = (TestCa::new(), TestCa::new());
     let peer_net = |certificate: (String, String)| {
         let files = TlsPemContents {
             certificate: certificate.0.into(),
             key: certificate.1.into(),
             authorities: test_ca.1.clone().into(),
+            client_authorities: Some(clients_ca.1.clone().into()),
             for_clients: None,
         };
-        let tls =
-            engine::runtime::BrokerTlsContext::new(TlsMode::Required, CertUserNameField::CommonName, &files)
-                .unwrap();
+        let tls = engine::runtime::BrokerTlsContext::new(
+            TlsMode::Required,
+            CertUserNameField::CommonName,
+            move || Ok(files.clone()),
+        )
+        .unwrap();
         TlsPeerNetwork::new(Arc::new(TcpNet), Arc::new(tls))
     };
     let broker = peer_net(test_ca.sign("altair-broker", true));
     let listener = broker.listen("127.0.0.1:0".parse().unwrap()).await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
-    for (is_broker, is_accepted) in [(true, true), (false, false)] {
-        let dialer = peer_net(test_ca.sign("somebody", is_broker));
+    for (ca, is_broker, is_accepted) in
+        [(&test_ca, true, true), (&test_ca, false, false), (&clients_ca, true, false)]
+    {
+        let dialer = peer_net(ca.sign("somebody", is_broker));
         let (received, ()) = tokio::join!(
             async {
                 let (mut stream, _) = listener.accept().await.unwrap();

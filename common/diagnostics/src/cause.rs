@@ -69,6 +69,7 @@ causes! {
     MissingRight: "missing-right", Stops, "A client lacks a permission that it needs, or has not authenticated.";
     RootKeyMissing: "root-key-missing", Threatens, "A broker's key source does not provide the root key in use, so the broker cannot restart.";
     CertificateExpired: "certificate-expired", Stops, "A certificate has expired, or expires within 7 days.";
+    CertificateUnusable: "certificate-unusable", Threatens, "A broker has not loaded its changed TLS files, or other brokers reject its certificate.";
     RecordsTooLarge: "records-too-large", Stops, "Records are rejected because they exceed the topic's size limit.";
     SchemaViolation: "schema-violation", Stops, "Records are rejected because they violate the topic's schema.";
     UnsupportedVersion: "unsupported-version", Stops, "A Kafka client is disconnected because it uses an unsupported request version.";
@@ -108,6 +109,7 @@ causes! {
     CauseUnknown: "cause-unknown", Slows, "Consumers lag, and a broker did not report the facts that would show why.";
     BrokerDown: "broker-down", Threatens, "A broker is down, and other brokers have taken over its work.";
     LagUnknown: "lag-unknown", Threatens, "The leader of a partition did not report the lag of a group or queue.";
+    TopicUnsubscribed: "topic-unsubscribed", Threatens, "A running group has offsets in a topic to which no member subscribes, so its lag there grows.";
     MisplacedKeys: "misplaced-keys", Threatens, "A topic with a key index has keys in the wrong partition, where key lookups do not find them.";
     WrongClock: "wrong-clock", Threatens, "A broker's clock is wrong or has jumped, so the broker suspends time-based retention.";
     DiskLow: "disk-low", Threatens, "A broker's disk is almost full.";
@@ -124,6 +126,8 @@ causes! {
     CronAhead: "cron-ahead", Threatens, "A cron schedule waits for a distant tick, because the clocks were set back.";
     SizeLimit: "size-limit", Threatens, "The cluster or a partition has reached at least 80% of a size limit.";
     ReplicaLimit: "replica-limit", Threatens, "A broker has reached at least 90% of its replica limit.";
+    CertificateRejected: "certificate-rejected", Stops, "A broker rejects a client's TLS certificate.";
+    CertificateOverprivileged: "certificate-overprivileged", Threatens, "A client uses a certificate that could also join the cluster as a broker.";
 }
 
 /// How certain a cause is.

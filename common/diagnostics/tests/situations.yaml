@@ -185,6 +185,28 @@
         partitions: { orders/0: { owner: worker, committed: 4711, committed_ms: 999900, lag: 9600, lag_ms: 39000 } }
 
 - explain: group billing
+  expect: topic-unsubscribed
+  state: threatened
+  next: altair-cli group delete-offsets billing --topic clicks
+  facts:
+    groups:
+      billing:
+        members: [[worker, host]]
+        unsubscribed_topics: [clicks]
+        partitions: { orders/0: { owner: worker }, clicks/0: { committed: 1, lag: 3000, lag_ms: 99000, removed: 50 } }
+
+- explain: group billing
+  expect: nobody-reads
+  also: [topic-unsubscribed]
+  state: stopped
+  facts:
+    groups:
+      billing:
+        members: [[worker, host]]
+        unsubscribed_topics: [clicks]
+        partitions: { orders/0: { lag: 5, lag_ms: 99000 }, clicks/0: { committed: 1, lag: 3000, lag_ms: 99000 } }
+
+- explain: group billing
   expect: paused
   next: altair-cli group resume billing
   facts:
@@ -383,6 +405,22 @@
   facts:
     partitions: { orders/0: { leader: 1 } }
     troubles: [{ error: schema_violation, kind: topic, about: orders, client: app, times: 12, since_ms: 900000, last_ms: 999000, text: no schema id }]
+
+- explain: cluster
+  expect: certificate-rejected
+  state: threatened
+  says: ['"CN=shop" of a client at 10.0.0.7 was rejected 1 time: it expired']
+  facts:
+    troubles: [{ error: certificate_rejected, kind: certificate, about: CN=shop, host: 10.0.0.7, times: 1, since_ms: 999000, last_ms: 999000, text: it expired }]
+
+# A rejection is forgotten, but a certificate that can join remains a risk.
+- explain: cluster
+  expect: certificate-overprivileged
+  also: []
+  facts:
+    troubles:
+      - { error: certificate_rejected, kind: certificate, about: CN=old, times: 9, since_ms: 1000, last_ms: 1000 }
+      - { error: certificate_overprivileged, kind: certificate, about: CN=shop, times: 1, since_ms: 1000, last_ms: 1000 }
 
 - explain: cluster
   expect: unsupported-version
@@ -789,6 +827,7 @@
 - { explain: cluster, expect: catching-up, facts: { conditions: [{ kind: catching-up, level: degraded, message: m }] } }
 - { explain: cluster, expect: catch-up-stalled, facts: { conditions: [{ kind: catch-up-stalled, level: degraded, message: m }] } }
 - { explain: cluster, expect: links-slow, facts: { conditions: [{ kind: links-slow, level: degraded, message: m }] } }
+- { explain: cluster, expect: certificate-unusable, facts: { conditions: [{ kind: certificate-unusable, level: degraded, message: m }] } }
 - { explain: cluster, expect: listener-missing, facts: { conditions: [{ kind: listener-missing, level: degraded, message: m }] } }
 - { explain: cluster, expect: quarantine-large, facts: { conditions: [{ kind: quarantine-large, level: degraded, message: m }] } }
 - { explain: cluster, expect: disk-failing, facts: { conditions: [{ kind: disk-failing, level: degraded, message: m }] } }

@@ -192,9 +192,15 @@ class Installation(ChartTest):
         ]:
             release.upgrade("--set", values)
 
+    def test_clients_ca_is_mounted_and_configured(self):
+        manifests = run("helm template altair", CHART, "--set=tls.secret=own,tls.clientsCaSecret=apps")
+        self.assertIn("clients_ca: /etc/altair/clients-ca.crt", manifests)
+        self.assertIn('"apps", items: [{ key: ca.crt, path: clients-ca.crt }]', manifests)
+
     def test_invalid_values_are_rejected(self):
         for values, message in [
             ("externalAccess.type=ClusterIP", "NodePort"),
+            ("tls.clientsCaSecret=apps", "requires TLS"),
             ("remoteStorage.url=altair-data", "pattern"),
             ("externalAccess.hosts.1=broker:9092", "pattern"),
             ("externalAccess.enabled=true,tls.certManager.enabled=true", "address of broker 1"),

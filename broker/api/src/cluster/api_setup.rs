@@ -138,6 +138,7 @@ mod tests {
             "41 Control EncryptionStatusRequest",
             "42 Control CheckMarkerRequest",
             "43 Control String",
+            "44 Bulk CertificatesRequest",
             "50 Bulk Vec<u8>",
             "55 Bulk DescribeQuorumRequest",
             "60 Bulk ScrubCall",

@@ -9,6 +9,7 @@ mod host_process;
 pub(crate) mod metadata_quorum;
 mod monitoring;
 mod partition_growth;
+mod peer_certificates;
 pub(crate) mod planned_stop;
 mod reassignment_jobs;
 mod replica_admin;

@@ -38,6 +38,7 @@ pub(super) const PING: PeerMethod<internal::PingRequest, internal::PingResponse>
 const TIME_SERIES: PeerMethod<internal::HourRequest, internal::HourResponse> = PeerMethod::bulk(21);
 
 pub(super) fn register(handlers: &mut PeerHandlers<Api>) {
+    super::peer_certificates::register(handlers);
     handlers.add(DESCRIBE_PARTITIONS, |api, request| async move {
         let replicas = api.describe_local(&describe_request_from_proto(request));
         Ok(pb::DescribePartitionsResponse { replicas: replicas.into_iter().map(replica_to_proto).collect() })

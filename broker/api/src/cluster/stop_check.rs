@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use diagnostics::Code;
+use diagnostics::{Code, ConditionScope, HealthCondition};
 use engine::metadata::image::MetadataImage;
 use engine::partition::PartitionHealth;
 use engine::raft::PeerLiveness;
@@ -48,6 +48,8 @@ impl Api {
             let is_running = |broker, group| is_reported_running(&image, &statuses, broker, group);
             let mut obstacles =
                 stop.find_risks(&image, &is_running, &|topic| is_visible(ResourceKind::Topic, topic));
+            let tls_problems = conditions.iter().filter(|condition| prevents_rejoin(condition, stop.broker));
+            obstacles.extend(tls_problems.map(|condition| temporary(condition.text())));
             let partitions = image.topics.values().flat_map(|topic| &topic.partitions);
             let partners: BTreeSet<_> = partitions
                 .filter(|partition| partition.replica_on(stop.broker).is_some())
@@ -114,6 +116,13 @@ fn is_reported_running(
             Some(BrokerStatusOutcome::Unsupported) => true,
             Some(BrokerStatusOutcome::Unreachable) | None => false,
         }
+}
+
+/// Files that are not loaded affect only their own broker's restart. A rejected certificate that is in use, which is
+/// a warning, also prevents every other broker from reconnecting.
+fn prevents_rejoin(condition: &HealthCondition, broker: BrokerId) -> bool {
+    condition.is(Code::CertificateUnusable)
+        && (condition.broker == Some(broker.0) || condition.scope == ConditionScope::Warning)
 }
 
 fn temporary(message: String) -> StopObstacle {

@@ -87,6 +87,7 @@ pub struct ApiMetrics {
     pub(crate) messages_received: Counter,
     pub(crate) messages_stored: Counter,
     pub(crate) sequence_conflicts: Counter,
+    pub(crate) rejected_certificates: Counter,
     messages_failed: Family<FailureReasonLabel, Counter>,
     /// Records that failed because of overload or a server error, not because of the client. Not exported.
     pub(crate) messages_failed_by_broker: Counter,
@@ -143,6 +144,7 @@ impl ApiMetrics {
             messages_received: Counter::default(),
             messages_stored: Counter::default(),
             sequence_conflicts: Counter::default(),
+            rejected_certificates: Counter::default(),
             messages_failed: Family::default(),
             messages_failed_by_broker: Counter::default(),
             batch_size: Histogram::new(exponential_buckets(1.0, 2.0, 16)),
@@ -245,6 +247,11 @@ impl ApiMetrics {
             ("altair_messages_fetched", "Records sent to consumers", &self.messages_fetched),
             ("altair_connections", "Client connections opened", &self.connections),
             ("altair_connection_errors", "Connections that were rejected or failed", &self.connection_errors),
+            (
+                "altair_tls_rejected_certificates",
+                "TLS handshakes in which the broker rejected a certificate",
+                &self.rejected_certificates,
+            ),
         ];
         for (name, help, counter) in counters {
             registry.register(name, help, counter.clone());

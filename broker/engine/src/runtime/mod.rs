@@ -50,8 +50,9 @@ pub use simulation_event_reporter::{BrokerEventReporter, InternalBrokerEvent};
 pub use task_failures::{FailingTask, TaskFailures, TaskSubject};
 pub use task_scope::{SchedulingGate, TaskScope};
 pub use tls::{
-    AcceptedConnection, BrokerTlsContext, CertUserNameField, CertificateUser, TlsCertLoadError, TlsMode,
-    TlsPeerNetwork, TlsPemContents, pem_allows_client_auth,
+    AcceptedConnection, BrokerTlsContext, CertUserNameField, CertificateExpiry, CertificateLog,
+    CertificateReport, CertificateSighting, CertificateUser, TlsCertLoadError, TlsMode, TlsPeerNetwork,
+    TlsPeers, TlsPemContents, TlsProblem, TlsReloader, connect_for_health_probe, pem_allows_client_auth,
 };
 pub use wall_clock::Clock;
 pub use worker_standby::WorkerStandbys;

@@ -1,42 +1,99 @@
-//! Checks the configured TLS certificates: whether they match their keys, when they expire, and whether the
-//! keys are private.
+//! Checks the configured TLS certificates: whether they match their keys, when they expire, whom they let
+//! join as a broker, and whether the keys are private.
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::time::Duration;
 
-use broker::config::TlsConfig;
+use broker::config::{BrokerConfig, TlsConfig};
 use broker::tls_cert_reloading;
 use engine::runtime::{Clock, TlsMode};
 use x509_parser::pem::Pem;
 
 use super::finding::{Finding, ok, problem, warning};
+use crate::commands::health_probe;
 
 /// Warn when a certificate expires within this period, which leaves time to renew it.
 const EXPIRY_WARNING_PERIOD: Duration = Duration::from_secs(30 * SECONDS_PER_DAY);
 const SECONDS_PER_DAY: u64 = 86_400;
 const RENEW_ADVICE: &str = "create new certificates (altair certs create) and replace the files; the broker reloads them \
          without a restart";
+const CA_ADVICE: &str =
+    "change to a new certificate authority, or remove this one from the file if it is unused";
+const CLIENTS_CA_ADVICE: &str = "trust the CA of clients only in tls.clients_ca, and keep tls.ca for brokers";
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-pub(super) fn check(config: &TlsConfig) -> Vec<Finding> {
-    if config.mode == TlsMode::Off {
-        return Vec::new();
+pub(super) fn check(config: &BrokerConfig, is_running: bool) -> Vec<Finding> {
+    let mut findings = check_files(&config.tls, config.has_peer_seeds());
+    if is_running
+        && config.tls.mode != TlsMode::Off
+        && let Ok(runtime) = tokio::runtime::Builder::new_current_thread().enable_all().build()
+        && let Some(health) = runtime.block_on(health_probe::health_report(config, REQUEST_TIMEOUT))
+    {
+        findings.extend(reported_findings(&health));
     }
-    if let Err(error) = tls_cert_reloading::load(config) {
-        return vec![problem(format!("{error:#}"), "create certificates with altair certs create")];
+    findings
+}
+
+/// Returns what only the running broker knows: its peers and its clients.
+fn reported_findings(health: &serde_json::Value) -> Vec<Finding> {
+    let conditions = health["conditions"].as_array().into_iter().flatten();
+    let mut findings: Vec<_> = conditions
+        .filter(|condition| condition["kind"] == "certificate-unusable")
+        .filter_map(|condition| condition["message"].as_str())
+        .map(|message| problem(format!("the broker reports: {message}"), "altair-cli explain"))
+        .collect();
+    if health["components"]["certificate"]["details"]["overprivileged_clients"].as_u64() > Some(0) {
+        let message =
+            "a client uses a certificate that could also join as a broker; altair-cli explain names it";
+        findings.push(warning(message, CLIENTS_CA_ADVICE));
     }
+    findings
+}
+
+fn check_files(config: &TlsConfig, has_peers: bool) -> Vec<Finding> {
+    let tls = match tls_cert_reloading::load(config) {
+        Ok(Some(tls)) => tls,
+        Ok(None) => return Vec::new(),
+        Err(error) => {
+            return vec![problem(format!("{error:#}"), "create certificates with altair certs create")];
+        }
+    };
+    let advice = "use a valid certificate for server and client authentication from a CA in tls.ca";
+    let untrusted = tls.trust_problem().filter(|_| has_peers).map(|message| problem(message, advice));
     let now = Clock::system().now_ms() / 1_000;
-    let files =
-        [("tls.cert", &config.cert), ("tls.clients_cert", &config.clients_cert), ("tls.ca", &config.ca)];
-    let validities = files.into_iter().filter_map(|(key, file)| check_file_validity(key, file, now));
+    let files = [
+        ("tls.cert", &config.cert, RENEW_ADVICE),
+        ("tls.clients_cert", &config.clients_cert, RENEW_ADVICE),
+        ("tls.ca", &config.ca, CA_ADVICE),
+        ("tls.clients_ca", &config.clients_ca, CA_ADVICE),
+    ];
+    let validities =
+        files.into_iter().filter_map(|(key, file, advice)| check_file_validity(key, file, now, advice));
     let exposed_keys =
         [&config.key, &config.clients_key].into_iter().filter_map(|file| check_key_permissions(file));
-    validities.chain(exposed_keys).collect()
+    validities.chain(untrusted).chain(check_separate_trust(config)).chain(exposed_keys).collect()
+}
+
+/// Warns if `tls.ca` contains a CA of `tls.clients_ca` or its issuer, which defeats the separation.
+fn check_separate_trust(config: &TlsConfig) -> Option<Finding> {
+    let read =
+        |file| Some(Vec::from_iter(Pem::iter_from_buffer(&std::fs::read(file).ok()?).map_while(Result::ok)));
+    let (for_brokers, for_clients) = (read(&config.ca)?, read(&config.clients_ca)?);
+    let is_shared = for_clients.iter().flat_map(Pem::parse_x509).any(|ca| {
+        for_brokers.iter().flat_map(Pem::parse_x509).any(|root| {
+            root.public_key().raw == ca.public_key().raw
+                || ca.issuer() != ca.subject() && ca.issuer() == root.subject()
+        })
+    });
+    let message =
+        "tls.ca also trusts a CA of tls.clients_ca, whose certificates could therefore join as a broker";
+    is_shared.then(|| warning(message, CLIENTS_CA_ADVICE))
 }
 
 /// Checks the validity period of the certificate in a file. If there are several, the one that expires first
 /// is checked.
-fn check_file_validity(key: &str, file: &str, now: i64) -> Option<Finding> {
+fn check_file_validity(key: &str, file: &str, now: i64, advice: &str) -> Option<Finding> {
     let text = std::fs::read(file).ok()?;
     let validities = Pem::iter_from_buffer(&text).flatten().filter_map(|pem| {
         let certificate = pem.parse_x509().ok()?;
@@ -44,15 +101,15 @@ fn check_file_validity(key: &str, file: &str, now: i64) -> Option<Finding> {
         Some((validity.not_after.timestamp(), validity.not_before.timestamp()))
     });
     let (not_after, not_before) = validities.min()?;
-    Some(check_validity(&format!("{file} ({key})"), not_before, not_after, now))
+    Some(check_validity(&format!("{file} ({key})"), not_before, not_after, now, advice))
 }
 
-fn check_validity(name: &str, not_before: i64, not_after: i64, now: i64) -> Finding {
+fn check_validity(name: &str, not_before: i64, not_after: i64, now: i64, advice: &str) -> Finding {
     let days = |seconds: i64| u64::try_from(seconds).unwrap_or(0) / SECONDS_PER_DAY;
     if not_after <= now {
         problem(
             format!("{name} expired {} days ago: TLS connections will fail", days(now - not_after)),
-            RENEW_ADVICE,
+            advice,
         )
     } else if not_before > now {
         let message = format!("{name} is not valid yet according to this machine's clock");
@@ -60,7 +117,7 @@ fn check_validity(name: &str, not_before: i64, not_after: i64, now: i64) -> Find
     } else if u64::try_from(not_after - now)
         .is_ok_and(|remaining| remaining < EXPIRY_WARNING_PERIOD.as_secs())
     {
-        warning(format!("{name} expires in {} days", days(not_after - now)), RENEW_ADVICE)
+        warning(format!("{name} expires in {} days", days(not_after - now)), advice)
     } else {
         ok(format!("{name} is valid for {} days", days(not_after - now)))
     }
@@ -82,7 +139,8 @@ mod tests {
     #[test]
     fn certificate_is_reported_before_it_expires() {
         let day = i64::try_from(SECONDS_PER_DAY).unwrap();
-        let state = |not_before, not_after| check_validity("a", not_before, not_after, 100 * day).severity;
+        let state =
+            |not_before, not_after| check_validity("a", not_before, not_after, 100 * day, "").severity;
         assert_eq!((state(0, 200 * day), state(0, 110 * day)), (Severity::Ok, Severity::Warning));
         assert_eq!(
             (state(0, 100 * day), state(101 * day, 900 * day)),
@@ -97,9 +155,18 @@ mod tests {
         let file = |name: &str| dir.path().join(name).display().to_string();
         let mut config = TlsConfig { mode: TlsMode::Required, ..TlsConfig::default() };
         (config.cert, config.key, config.ca) = (file("broker.crt"), file("broker.key"), file("ca.crt"));
-        let states =
-            |config: &TlsConfig| check(config).iter().map(|finding| finding.severity).collect::<Vec<_>>();
+        let states = |config: &TlsConfig| {
+            check_files(config, true).iter().map(|finding| finding.severity).collect::<Vec<_>>()
+        };
         assert_eq!(states(&config), [Severity::Ok, Severity::Ok]);
+        let shared = TlsConfig { clients_ca: config.ca.clone(), ..config.clone() };
+        assert_eq!(states(&shared).last(), Some(&Severity::Warning));
+        crate::commands::certs::create(&dir.path().join("other"), &[]).unwrap();
+        let separate = TlsConfig { clients_ca: file("other/ca.crt"), ..config.clone() };
+        assert_eq!(states(&separate), [Severity::Ok; 3]);
+        let untrusted = TlsConfig { ca: file("other/ca.crt"), ..config.clone() };
+        assert_eq!(states(&untrusted), [Severity::Ok, Severity::Ok, Severity::Problem]);
+        assert_eq!(check_files(&untrusted, false).len(), 2, "a single broker need not trust itself");
         std::fs::set_permissions(&config.key, std::fs::Permissions::from_mode(0o644)).unwrap();
         assert_eq!(states(&config), [Severity::Ok, Severity::Ok, Severity::Warning]);
         config.ca = file("nothing.crt");

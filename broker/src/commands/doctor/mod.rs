@@ -75,7 +75,9 @@ fn run_checks(loaded: &LoadedConfig, write_test: bool) -> Vec<NamedFinding> {
         findings.extend(encryption_keys::check(config).into_iter().map(|finding| ("encryption", finding)));
     }
     findings.extend(machine::check(config, running.as_ref()));
-    findings.extend(certificates::check(&config.tls).into_iter().map(|finding| ("certificates", finding)));
+    findings.extend(
+        certificates::check(config, running.is_some()).into_iter().map(|finding| ("certificates", finding)),
+    );
     findings.extend(network::check(config, running.as_ref()));
     findings.extend(
         remote_storage::check(config, running.is_some(), write_test)

@@ -5,7 +5,6 @@
 use std::time::Duration;
 
 use broker::config::{BrokerConfig, open_remote_store};
-use broker::tls_cert_reloading;
 use bytes::Bytes;
 use disk::OsDisk;
 use engine::runtime::Clock;
@@ -96,10 +95,7 @@ async fn list_clusters(config: &BrokerConfig) -> Result<Vec<String>, String> {
 
 /// Returns `None` if the broker reports no problem or does not respond.
 async fn reported_problem(config: &BrokerConfig) -> Option<Finding> {
-    let tls = tls_cert_reloading::load(&config.tls).ok()?;
-    let response =
-        health_probe::get(tls.as_deref(), config.http.addr, "/health", REQUEST_TIMEOUT).await.ok()?;
-    let health: serde_json::Value = serde_json::from_str(&response.body).ok()?;
+    let health = health_probe::health_report(config, REQUEST_TIMEOUT).await?;
     let message = health.pointer("/components/remote_storage/message")?.as_str()?;
     (!message.is_empty()).then(|| warning(format!("the broker reports: {message}"), "altair-cli explain"))
 }

@@ -41,6 +41,9 @@ fn matching_causes(facts: &Facts, is_selected: impl Fn(&ClientRejection) -> bool
 }
 
 fn rejection_cause(facts: &Facts, rejection: &ClientRejection) -> Option<Cause> {
+    if rejection.kind == "certificate" {
+        return certificate_cause(facts, rejection);
+    }
     // A rejected record returns only after its backoff, which grows to minutes.
     let is_expired =
         facts.time_ms - rejection.last_ms > REJECTION_EXPIRY_MS && rejection.error != "no_dead_letter_topic";
@@ -101,6 +104,29 @@ fn rejection_cause(facts: &Facts, rejection: &ClientRejection) -> Option<Cause> 
         _ => return None,
     };
     Some(Cause::new(code, text).with_since(Some(rejection.since_ms)).with_next_command(next))
+}
+
+/// One handshake is enough, because many clients exit after it fails.
+fn certificate_cause(facts: &Facts, sighting: &ClientRejection) -> Option<Cause> {
+    let certificate = format!("the certificate \"{}\" of {}", sighting.about, describe_client(sighting));
+    let cause = match sighting.error.as_str() {
+        "certificate_rejected" if facts.time_ms - sighting.last_ms <= REJECTION_EXPIRY_MS => {
+            let times = pluralize(sighting.times, "time");
+            Cause::new(
+                Code::CertificateRejected,
+                format!("{certificate} was rejected {times}: {}", sighting.text),
+            )
+        }
+        "certificate_overprivileged" => {
+            let text = format!(
+                "{certificate} could also join as a broker and read all records: trust the CA of clients \
+                 in tls.clients_ca instead of tls.ca"
+            );
+            Cause::new(Code::CertificateOverprivileged, text)
+        }
+        _ => return None,
+    };
+    Some(cause.with_since(Some(sighting.since_ms)))
 }
 
 fn describe_client(rejection: &ClientRejection) -> String {

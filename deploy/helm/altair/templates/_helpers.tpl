@@ -50,6 +50,11 @@ tls:
   cert: {{ $files }}.crt
   key: {{ $files }}.key
   ca: /etc/altair/ca.crt
+  {{- if .Values.tls.clientsCaSecret }}
+  clients_ca: /etc/altair/clients-ca.crt
+  {{- end }}
+{{- else if .Values.tls.clientsCaSecret }}
+{{- fail "tls.clientsCaSecret requires TLS: set security.enabled, tls.secret or tls.certManager.enabled" }}
 {{- end }}
 {{- if (.Values.encryption).secret }}
 encryption:

@@ -170,6 +170,9 @@ spec:
               {{- with include "altair.tlsSecret" . }}
               - secret: { name: {{ quote . }}{{ if $generatesCa }}, items: [{ key: ca.crt, path: ca.crt }]{{ end }} }
               {{- end }}
+              {{- with .Values.tls.clientsCaSecret }}
+              - secret: { name: {{ quote . }}, items: [{ key: ca.crt, path: clients-ca.crt }] }
+              {{- end }}
               {{- with (.Values.encryption).secret }}
               - secret: { name: {{ quote . }}, items: [{ key: disk.keys, path: disk.keys }] }
               {{- end }}

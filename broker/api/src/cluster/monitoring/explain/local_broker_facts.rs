@@ -4,11 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use diagnostics::{Broker, Disk, Facts, FsyncStats, KeyShare, Partition, Transaction, WriteStats};
+use diagnostics::{
+    Broker, ClientRejection, Disk, Facts, FsyncStats, KeyShare, Partition, Transaction, WriteStats,
+};
 use disk::FreeSpaceReserve;
 use engine::metadata::image::MetadataImage;
 use engine::partition::{FetchClientStats, Isolation, Replica};
 use engine::raft::ClockUncertainty;
+use engine::runtime::{CertificateLog, CertificateSighting};
 use engine::transaction::INTERNAL_ID_PREFIX;
 use futures::StreamExt as _;
 use futures::future::{OptionFuture, join_all};
@@ -92,6 +95,9 @@ impl Api {
             facts.brokers.entry(broker.0).or_default().clock_off_ms = Some(skew_ms);
         }
         facts.troubles = self.access.recent_denials.recent(facts.time_ms);
+        if let Some(tls) = &self.access.deps().tls {
+            facts.troubles.extend(certificate_facts(tls.certificate_log(), facts.time_ms));
+        }
         let image = self.access.deps().metadata.image();
         let mut requested = selection.partitions.clone();
         if selection.include_busiest {
@@ -134,11 +140,13 @@ impl Api {
         let syncs =
             FsyncStats { count, mean_us: sum_us.checked_div(count).unwrap_or(0), slowest_us: syncs.peak };
         let (disk, round_trips_us) = tokio::join!(self.disk_facts(), self.ping_all());
+        // The health condition reports the CA, for which a renewal of the certificate would not help.
+        let expiry = parts.tls.as_ref().map(|tls| tls.expiry()).filter(|expiry| expiry.setting != "tls.ca");
         Broker {
             disk,
             syncs: (count > 0).then_some(syncs),
             round_trips_us,
-            certificate_ends_ms: parts.tls.as_ref().map(|tls| tls.expires_ms()),
+            certificate_ends_ms: expiry.map(|expiry| expiry.time_ms),
             bytes_in: Some(self.0.traffic.bytes_in_last_minute()),
             replicas_near_limit: self.replicas_near_limit(),
             ..Broker::default()
@@ -229,6 +237,25 @@ impl Api {
             ..Partition::default()
         }
     }
+}
+
+fn certificate_facts(log: &CertificateLog, now_ms: i64) -> Vec<ClientRejection> {
+    let unix_ms =
+        |time: Instant| now_ms.saturating_sub(time.elapsed().as_millis().try_into().unwrap_or(i64::MAX));
+    let fact = |error: &str, seen: CertificateSighting| ClientRejection {
+        error: error.to_owned(),
+        kind: "certificate".to_owned(),
+        about: seen.subject,
+        host: seen.host.to_string(),
+        times: seen.count,
+        since_ms: unix_ms(seen.first),
+        last_ms: unix_ms(seen.last),
+        text: seen.reason,
+        ..ClientRejection::default()
+    };
+    let rejected = log.rejected().into_iter().map(|seen| fact("certificate_rejected", seen));
+    let accepted = log.broker_capable().into_iter().map(|seen| fact("certificate_overprivileged", seen));
+    rejected.chain(accepted).collect()
 }
 
 /// The open transaction that holds back the partition's last stable offset.

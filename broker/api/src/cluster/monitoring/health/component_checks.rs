@@ -21,7 +21,7 @@ use super::catch_up_progress::catch_up_conditions;
 use super::component_status::{ComponentHealth, format_timestamp, with_partition};
 use super::last_minute_checks::LastMinuteCounterDeltas;
 use super::storage_sample::StorageSample;
-use super::{broken_links, certificate_expiry, clock, remote_storage, stored_data};
+use super::{broken_links, certificates, clock, remote_storage, stored_data};
 use crate::{Api, ApiDependencies};
 
 /// Producers are throttled once the write-ahead log exceeds this percentage of its size limit.
@@ -64,6 +64,7 @@ impl Api {
             (
                 "background_tasks",
                 self.background_tasks_health()
+                    .report(self.mirrors.certificate_conditions())
                     .report(self.queues.cron_conditions())
                     .report(self.queues.suspect_condition()),
             ),
@@ -73,7 +74,7 @@ impl Api {
         if let Some(tls) = &parts.tls {
             components.insert(
                 "certificate",
-                certificate_expiry::certificate_health(tls.expires_ms(), timestamp_ms),
+                certificates::certificate_health(tls, storage.tls_problem.as_ref(), timestamp_ms),
             );
         }
         if let Some(tiering) = &storage.tiering {

@@ -48,6 +48,10 @@ impl Api {
         metrics.scrub.update(&self.access.deps().partitions);
         let conflicts = self.access.deps().partitions.sequence_conflicts();
         metrics.sequence_conflicts.inner().fetch_max(conflicts, std::sync::atomic::Ordering::Relaxed);
+        if let Some(tls) = &self.access.deps().tls {
+            let count = tls.certificate_log().rejection_count();
+            metrics.rejected_certificates.inner().fetch_max(count, std::sync::atomic::Ordering::Relaxed);
+        }
         self.queues.update_cron_metrics();
         self.schemas.update_metrics();
         // These gauges need locks that a hung write may hold, and the alerts depend on a response.

@@ -3,7 +3,7 @@
 mod broken_links;
 mod catch_up;
 mod catch_up_progress;
-mod certificate_expiry;
+mod certificates;
 mod clock;
 mod component_checks;
 mod component_status;
@@ -19,7 +19,7 @@ mod storage_sample;
 mod stored_data;
 
 pub(crate) use catch_up::CatchUpWait;
-pub use certificate_expiry::check_certificate_expiry;
+pub use certificates::check_certificate_expiry;
 pub use component_status::{ComponentHealth, HealthChange};
 pub(crate) use history::HealthHistory;
 pub(crate) use last_minute_checks::HealthCounterSnapshots;

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use arc_swap::ArcSwap;
 use disk::FilesystemSpace;
 use disk::{DirEntry, Disk};
+use engine::runtime::TlsProblem;
 use raft_store::data_dir_layout;
 
 use super::limits::LimitSample;
@@ -23,6 +24,7 @@ pub(super) struct StorageSample {
     pub(super) log_bytes: u64,
     pub(super) limits: LimitSample,
     pub(super) tiering: Option<TieringReport>,
+    pub(super) tls_problem: Option<TlsProblem>,
 }
 
 /// The latest [`StorageSample`].
@@ -50,6 +52,7 @@ impl StorageSample {
             log_bytes: deps.partitions.all().iter().map(|replica| replica.size_bytes()).sum(),
             limits: LimitSample::read(deps),
             tiering: TieringReport::collect(deps),
+            tls_problem: deps.tls.as_ref().and_then(|tls| tls.check_files()),
         }
     }
 }

@@ -1,0 +1,37 @@
+//! The inter-broker RPC with which a broker learns whether its peers would accept its new TLS files.
+
+use std::collections::BTreeMap;
+
+use engine::runtime::{CertificateReport, TlsPeers};
+use futures::future::BoxFuture;
+use wire::ids::BrokerId;
+
+use crate::Api;
+use crate::routing::peer_rpc::{PEER_RPC_TIMEOUT, PeerHandlers, PeerMethod};
+
+const CERTIFICATES: PeerMethod<CertificatesRequest, CertificateReport> = PeerMethod::bulk(44);
+
+#[derive(prost::Message)]
+struct CertificatesRequest {}
+
+pub(super) fn register(handlers: &mut PeerHandlers<Api>) {
+    handlers.add(CERTIFICATES, |api, _| async move {
+        // The empty report of a broker without TLS conflicts with no change.
+        Ok(api.access.deps().tls.as_ref().map(|tls| tls.report()).unwrap_or_default())
+    });
+}
+
+impl TlsPeers for Api {
+    fn peer_addresses(&self) -> BTreeMap<BrokerId, String> {
+        let image = self.access.deps().metadata.image();
+        let peers = image.brokers.iter().filter(|(id, _)| **id != self.access.broker_id);
+        peers.map(|(id, broker)| (*id, broker.registration.peer.clone())).collect()
+    }
+
+    fn request_certificates(&self, broker: BrokerId) -> BoxFuture<'_, Option<CertificateReport>> {
+        Box::pin(async move {
+            let request = CertificatesRequest {};
+            self.routing.call_peer_with_timeout(broker, CERTIFICATES, &request, PEER_RPC_TIMEOUT).await.ok()
+        })
+    }
+}
