@@ -17,6 +17,7 @@ use disk::locked;
 use engine::runtime::{TaskInterval, TaskScope};
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;
+use wire::redaction::redact;
 
 pub use crate::config::LogFormat;
 use stderr_queue::StderrQueue;
@@ -202,7 +203,7 @@ pub fn init(format: LogFormat, level: &str) -> anyhow::Result<()> {
     writer.spawn(|| STDERR_QUEUE.wait().run_writer()).context("starting the log writer")?;
     let queue = STDERR_QUEUE.get_or_init(StderrQueue::default);
     std::panic::set_hook(Box::new(|panic| {
-        queue.push(&format_panic(panic));
+        queue.push(&redact(format_panic(panic)));
         queue.flush();
     }));
     Ok(())
@@ -282,8 +283,10 @@ impl Write for StderrAndBufferLogWriter {
     fn write(&mut self, event: &[u8]) -> io::Result<usize> {
         let text = String::from_utf8_lossy(event);
         let text = sanitize_event(&text);
-        locked(&RECENT_EVENTS).push(&text);
-        STDERR_QUEUE.get().into_iter().for_each(|queue| queue.push(&text));
+        let redacted = redact(&*text);
+        locked(&RECENT_EVENTS).push(&redacted);
+        let text = if text.contains(api::BOOTSTRAP_TOKEN_NOTICE) { &text } else { &redacted };
+        STDERR_QUEUE.get().into_iter().for_each(|queue| queue.push(text));
         Ok(event.len())
     }
 
@@ -338,6 +341,12 @@ mod tests {
         for level in ["info", "info,openraft=debug"] {
             assert!(EnvFilter::try_new(with_library_defaults(level)).is_ok(), "{level}");
         }
+    }
+
+    #[test]
+    fn tokens_are_redacted() {
+        StderrAndBufferLogWriter.write_all(b"INFO topic=altair_key_0123456789ab_secret\n").unwrap();
+        assert!(recent_events().contains("topic=altair_key_0123456789ab_[redacted]\n"));
     }
 
     #[test]

@@ -113,8 +113,13 @@ fn worker_threads(command: &args::Command) -> usize {
 
 /// Prints a clap error. `--help` and `--version` exit successfully; everything else is a usage error.
 fn report_usage(error: &clap::Error) -> ExitCode {
-    // Ignore a broken pipe while printing help.
-    let _ = error.print();
+    let text = error.to_string();
+    if error.use_stderr() && wire::redaction::redact(&text) != text {
+        stderr_messages::note(text.trim_end());
+    } else {
+        // Ignore a broken pipe while printing help.
+        let _ = error.print();
+    }
     if error.use_stderr() { ExitCode::from(exit_codes::USAGE) } else { ExitCode::SUCCESS }
 }
 

@@ -67,6 +67,7 @@ fn prepare_for_stderr(text: &str) -> String {
 }
 
 fn sanitize(text: String) -> String {
+    let text = wire::redaction::redact(text).into_owned();
     if io::stderr().is_terminal() { terminal_escaping::escape_text(&text).into_owned() } else { text }
 }
 

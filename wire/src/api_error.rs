@@ -6,11 +6,12 @@ use std::fmt;
 use crate::error_code::ErrorCode;
 use crate::ids::{BrokerId, LeaderEpoch};
 use crate::record::RecordError;
+use crate::redaction::redact;
 
 /// A user-facing error: what went wrong, why, and how to fix it.
 ///
 /// The texts are not specific to any client. A tool that displays the error can add its own advice; for
-/// example, `altair-cli` adds [`ErrorCode::command`].
+/// example, `altair-cli` adds [`ErrorCode::command`]. Tokens and signing secrets in the texts are redacted.
 ///
 /// [`fmt::Display`] prints the multi-line format that all Altair tools use. The alternate form (`{:#}`) is a
 /// single line for logs.
@@ -58,7 +59,7 @@ impl ApiError {
     pub fn new(code: ErrorCode, message: impl Into<String>) -> Self {
         Self {
             code,
-            message: message.into(),
+            message: redact(message.into()).into_owned(),
             reason: String::new(),
             hint: String::new(),
             retry_after_ms: 0,
@@ -69,14 +70,14 @@ impl ApiError {
     /// Sets the detail that explains the cause.
     #[must_use]
     pub fn reason(mut self, reason: impl Into<String>) -> Self {
-        self.reason = reason.into();
+        self.reason = redact(reason.into()).into_owned();
         self
     }
 
     /// Sets a hint on how to fix the error, overriding the code's default next step.
     #[must_use]
     pub fn hint(mut self, hint: impl Into<String>) -> Self {
-        self.hint = hint.into();
+        self.hint = redact(hint.into()).into_owned();
         self
     }
 

@@ -18,6 +18,8 @@ pub mod murmur2;
 pub mod pb;
 pub mod place;
 pub mod record;
+#[doc(hidden)]
+pub mod redaction;
 #[cfg(feature = "scram")]
 pub mod scram;
 pub mod topic_label;

@@ -54,6 +54,16 @@ calls! {
         let rule = decision.rule.map(|rule| acl_to_proto(api::acl_id(&rule), (*rule).clone()));
         pb::CheckRightResponse { allowed: decision.allowed, rule, unknown_user: !is_known }
     }
+    list_remaining_access(pb::ListRemainingAccessRequest { user, removed })
+        -> pb::ListRemainingAccessResponse within DEFAULT_METADATA_TIMEOUT {
+        let removed = removed.into_iter().map(acl_from_proto).collect::<Result<Vec<_>, ApiError>>()?;
+        let warnings = if removed.is_empty() {
+            api.access.list_remaining_access(&context, &user)?
+        } else {
+            Vec::from_iter(api.access.list_remaining_grants(&context, &removed)?)
+        };
+        pb::ListRemainingAccessResponse { warnings }
+    }
     create_key(pb::CreateKeyRequest { user, lasts_ms, note })
         -> pb::CreateKeyResponse within DEFAULT_METADATA_TIMEOUT {
         let lasts = (lasts_ms > 0).then(|| Duration::from_millis(lasts_ms));

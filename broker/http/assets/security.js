@@ -178,8 +178,9 @@ function openDeleteDialog({ title, description, command, url, successText }, ref
     content: h("p", null, description),
     commands: () => [command, curlCommand("DELETE", url)],
     onSubmit: async () => {
-      await apiRequest("DELETE", url);
-      showToast(successText);
+      const texts = [successText];
+      await apiRequest("DELETE", url, { onWarning: (warning) => texts.push(`Warning: ${warning}.`) });
+      showToast(texts.join(" "));
       refresh();
     },
   });
@@ -224,7 +225,7 @@ function usersSection(users, filter, refresh) {
                 {
                   title: `Delete user ${name}?`,
                   description:
-                    "This also deletes the user's API tokens and ACLs. The user's open sessions end within seconds.",
+                    "This also deletes the user's API tokens and allow ACLs. The user's open sessions end within seconds.",
                   command: cliCommand("user delete", name),
                   url: apiUrl(["users", name]),
                   successText: `User ${name} deleted.`,

@@ -44,6 +44,10 @@ async fn setup_and_teardown_scripts_can_be_repeated() {
     source.topic("a", 1).await;
     for (command, code) in [
         ("topic create a", 4),
+        ("queue create g --topic a --if-not-exists", 4),
+        ("queue create r --topic a --if-not-exists", 4),
+        ("sub create q --topic a --to b --if-not-exists", 4),
+        ("group create q --topic a --mode stream --if-not-exists", 4),
         ("topic delete missing --yes", 3),
         ("topic create c --rf 3 --if-not-exists", 4),
         ("token create missing --if-not-exists", 3),

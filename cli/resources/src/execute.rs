@@ -51,6 +51,7 @@ impl PlanExecutor<'_> {
         self.run_phases(Phase::DeleteSubjects, Phase::DeleteSubjects).await?;
         self.check_still_owned(&[ResourceKind::User, ResourceKind::Quota, ResourceKind::Acl]).await?;
         self.run_phases(Phase::DeleteSecurity, Phase::DeleteSecurity).await?;
+        self.change_acls(&plan.kept_denials, false).await?;
         self.change_acls(&plan.removed_acls, true).await?;
         self.run_phases(Phase::Caller, Phase::Caller).await
     }

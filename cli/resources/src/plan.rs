@@ -24,6 +24,8 @@ pub struct Plan {
     pub(crate) operations: BTreeMap<Phase, Vec<(ResourceId, Operation)>>,
     pub(crate) added_acls: Vec<AclEntry>,
     pub(crate) removed_acls: Vec<AclEntry>,
+    /// The deny ACLs of deleted users. They are added again, because older brokers delete them with the user.
+    pub(crate) kept_denials: Vec<AclEntry>,
     pub(crate) claims: Vec<pb::ResourceRef>,
     pub(crate) releases: Vec<pb::ResourceRef>,
     /// The released ACLs that are claimed for their co-owners, by new owner.

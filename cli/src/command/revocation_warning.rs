@@ -1,5 +1,7 @@
-//! Names the brokers that may not have applied a change of users, tokens or ACLs.
+//! Warnings after a change of users, tokens or ACLs: the brokers that may not have applied it, and what still grants
+//! access.
 
+use wire::error_code::ErrorCode;
 use wire::pb;
 
 use super::format_helpers::format_brokers;
@@ -22,6 +24,32 @@ pub(super) async fn with_revocation_warning<T, E>(
         )]);
     }
     Ok(changed)
+}
+
+/// Returns warnings about the credentials and ACLs that the name `user` still has.
+pub(super) async fn remaining_access(context: &CommandContext, user: &str) -> Vec<String> {
+    request_warnings(context, pb::ListRemainingAccessRequest { user: user.to_owned(), removed: Vec::new() })
+        .await
+}
+
+/// Prints a warning if other ACLs allow some of the same access as the `removed` ones.
+pub(super) async fn warn_about_remaining_grants(context: &CommandContext, mut removed: Vec<pb::Rule>) {
+    removed.retain(|rule| !rule.deny);
+    if !removed.is_empty() {
+        let request = pb::ListRemainingAccessRequest { user: String::new(), removed };
+        stderr_messages::warn(&request_warnings(context, request).await);
+    }
+}
+
+async fn request_warnings(context: &CommandContext, request: pb::ListRemainingAccessRequest) -> Vec<String> {
+    let Ok(client) = context.client() else { return Vec::new() };
+    match client.security().list_remaining_access(request).await {
+        Ok(response) => response.warnings,
+        Err(error) if matches!(error.code(), ErrorCode::UnsupportedVersion | ErrorCode::NotSupported) => {
+            Vec::new()
+        }
+        Err(error) => vec![format!("cannot list the access that remains: {:#}", error.into_api())],
+    }
 }
 
 /// Reads the metadata, which needs no permission, unlike the list of brokers.

@@ -26,6 +26,8 @@ calls! {
     check_permission(CheckRightRequest) -> CheckRightResponse, Always, as security.check_right;
     /// The same as [`Self::check_permission`], under the name of the gRPC method.
     check_right(CheckRightRequest) -> CheckRightResponse, Always;
+    /// Reports what still grants access after a revocation.
+    list_remaining_access(ListRemainingAccessRequest) -> ListRemainingAccessResponse, Always;
     /// Creates an API token with which an application can act as a user. The token is returned only in this
     /// response.
     create_key(CreateKeyRequest) -> CreateKeyResponse, IfDefinite;
@@ -39,7 +41,7 @@ calls! {
     delete_quota(DeleteQuotaRequest) -> DeleteQuotaResponse, IfDefinite;
     /// Lists all quotas.
     list_quotas(ListQuotasRequest) -> ListQuotasResponse, Always;
-    /// Lists all API tokens, without their secrets.
+    /// Lists all API tokens, without their secrets. A user who may not describe the cluster gets only their own.
     list_keys(ListKeysRequest) -> ListKeysResponse, Always;
     /// Returns the users with their hashed credentials, the ACLs and the quotas, for a backup or a mirror.
     export_users(ExportUsersRequest) -> ExportUsersResponse, Always, as backup.export_users;

@@ -9,6 +9,7 @@ use engine::runtime::{Clock, Random};
 use prometheus_client::metrics::counter::Counter;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
+use wire::redaction::redact;
 
 use crate::access::request_context::TraceParent;
 
@@ -110,6 +111,8 @@ impl SpanRecorder {
     /// Ends a span and queues it for export.
     pub fn end(&self, active: ActiveSpan, attributes: SpanAttributes) {
         let (Some(sink), ActiveSpan { parent, id, started_at, start_ns }) = (&self.0, active) else { return };
+        let (topic, queue) = (redact(attributes.topic).into_owned(), redact(attributes.queue).into_owned());
+        let attributes = SpanAttributes { topic, queue, ..attributes };
         if sink
             .sender
             .try_send(CompletedSpan { parent, id, start_ns, duration: started_at.elapsed(), attributes })
@@ -159,13 +162,14 @@ mod tests {
         let active = traced(SAMPLED).unwrap();
         assert_eq!(active.child_context().trace_id, active.parent.trace_id);
         for _ in 0..3 {
-            spans.end(active, SpanAttributes::default());
+            spans.end(active, SpanAttributes { topic: "altair_key_first_x".into(), ..Default::default() });
         }
         let span = exported.try_recv().unwrap();
         assert_eq!(
             (span.parent.parent_id, span.id),
             (0x00f0_67aa_0ba9_02b7, active.child_context().parent_id)
         );
+        assert_eq!(span.attributes.topic, "altair_key_first_[redacted]");
         assert_eq!(dropped.get(), 2);
         let disabled = SpanRecorder::default();
         assert!(disabled.begin(|| panic!("must not be called when tracing is disabled")).is_none());

@@ -6,7 +6,7 @@ use engine::metadata::feature_level;
 use engine::metadata::image::MetadataImage;
 use engine::metadata::mirror::{MirrorId, MirrorSpec, SourceKind};
 use engine::metadata::secret_text::SecretText;
-use engine::security::{ADMIN_ROLE, ROLE_PREFIX, SecurityEntry, user_path};
+use engine::security::{ADMIN_ROLE, AclRule, ROLE_PREFIX, SecurityEntry, acl_path, user_path};
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 use wire::api_error::ApiError;
@@ -14,6 +14,7 @@ use wire::error_code::ErrorCode;
 
 use super::MirrorLayer;
 use crate::access::auth::authorize::may_administer;
+use crate::access::auth::built_in_acls::is_built_in_acl;
 use crate::access::auth::user_import_plan::{MARK_PREFIX, ProtectedAdmins, UserImportPlan, parse, write};
 use crate::access::auth::user_transfer::{MAX_AUDITED_PATHS, UPSTREAM_PATH, UserExport};
 use crate::invalid;
@@ -57,6 +58,7 @@ impl MirrorLayer {
             let mut plan = self.plan_user_copy(&image, &export, first_pass.is_some());
             let audit = self.access.begin_mirror_audit(&mirror.name, audited_paths(&plan));
             self.access.run_admitted(Ok(audit), self.access.commit_import(&plan, deadline)).await?;
+            plan.deleted_users().iter().for_each(|user| self.access.log_remaining_access(user, deadline));
             if let Some(completed) = first_pass {
                 self.access.commit_security_changes(vec![completed], deadline).await?;
             }
@@ -86,8 +88,24 @@ impl MirrorLayer {
         let cluster = image.cluster_id.to_string();
         let returned = export.origins.iter().filter(|(_, origin)| is_first_pass && **origin == cluster);
         let returned = returned.map(|(path, _)| path.as_str()).collect();
-        UserImportPlan::for_mirror(local, &export.entries, &admins, &export.cluster_id, returned)
-            .for_level(image.feature_level)
+        let mut plan =
+            UserImportPlan::for_mirror(local, &export.entries, &admins, &export.cluster_id, returned)
+                .for_level(image.feature_level);
+        // The source has handled its own ACLs when it revoked a user or a role, but not those of this cluster.
+        let is_local = |acl: &AclRule| !is_built_in_acl(acl) && !export.entries.contains_key(&acl_path(acl));
+        let deleted = plan.deleted_users();
+        for acl in security
+            .acls
+            .values()
+            .filter(|acl| acl.allow && deleted.contains(&acl.principal) && is_local(acl))
+        {
+            plan.set(local, &acl_path(acl), None, None);
+        }
+        let changes = Vec::from_iter(plan.steps().flatten().cloned());
+        for denial in self.access.inherited_denials(&changes, &|acls| acls.into_iter().any(is_local)) {
+            plan.set(local, &denial.key, denial.text.as_ref(), None);
+        }
+        plan
     }
 
     /// Checks that a mirror can start to copy `export` without restoring access that this cluster has revoked. An

@@ -184,7 +184,8 @@ async fn remove(req: RestRequest) -> Result<JsonResponse<AclRuleList>, HttpProbl
         // The rule is already gone, so the removal succeeds.
         return Ok(AclRuleList { rules: Vec::new() }.into());
     }
-    let changed = req.api.access.alter_acls(&req.context, matching, false).await?;
+    let changed = req.api.access.alter_acls(&req.context, matching.clone(), false).await?;
+    warn(req.api.access.list_remaining_grants(&req.context, &matching).unwrap_or_default());
     warn(req.api.access.revocation_warning());
     Ok(AclRuleList { rules: changed.into_iter().map(AclRuleDocument::from).collect() }.into())
 }

@@ -15,7 +15,7 @@ operations! {
     "POST /api/v1/users" "Create a user; ACL rules determine the user's permissions"
         => with_json_body(create), succeeds_with(StatusCode::CREATED);
     "PATCH /api/v1/users/{user}" "Change a user's roles or password" => with_json_body(update);
-    "DELETE /api/v1/users/{user}" "Delete a user with their API tokens and ACL rules; open sessions end within seconds"
+    "DELETE /api/v1/users/{user}" "Delete a user with their API tokens and allow ACLs; open sessions end within seconds"
         => new(delete);
 }
 
@@ -92,6 +92,9 @@ async fn update(
     change: UpdateUserBody,
 ) -> Result<JsonResponse<UpdateUserResultDocument>, HttpProblem> {
     let (name, password) = (req.path_param("user"), change.password.map(SecretText));
+    // Callers who change their own password cannot ask afterwards.
+    let remaining = || req.api.access.list_remaining_access(&req.context, &name).ok();
+    let earlier = (req.context.principal.name() == name).then(remaining).flatten();
     match (change.roles, password) {
         (Some(roles), password) => {
             let request = PutUserRequest { name: name.clone(), password, roles, exists: true };
@@ -104,7 +107,7 @@ async fn update(
             return Err(HttpProblem::invalid("no changes specified", "set roles, password or both"));
         }
     }
-    warn(req.api.access.revocation_warning());
+    warn_after_revocation(&req, remaining().or(earlier));
     Ok(UpdateUserResultDocument { changed: name }.into())
 }
 
@@ -119,6 +122,12 @@ struct UpdateUserResultDocument {
 async fn delete(req: RestRequest) -> Result<JsonResponse<DeleteUserResultDocument>, HttpProblem> {
     let name = req.path_param("user");
     req.api.access.delete_user(&req.context, name.clone()).await?;
-    warn(req.api.access.revocation_warning());
+    warn_after_revocation(&req, req.api.access.list_remaining_access(&req.context, &name).ok());
     Ok(DeleteUserResultDocument { deleted: name }.into())
+}
+
+/// Joins the warnings about remaining access, because a response has room for only a few headers.
+fn warn_after_revocation(req: &RestRequest, remaining: Option<Vec<String>>) {
+    warn(req.api.access.revocation_warning());
+    warn(remaining.filter(|warnings| !warnings.is_empty()).map(|warnings| warnings.join("; ")));
 }

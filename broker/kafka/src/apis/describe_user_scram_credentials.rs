@@ -63,7 +63,10 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
         Some(credential_infos) => UserResult { user, credential_infos, ..Default::default() },
         None => UserResult {
             error_code: RESOURCE_NOT_FOUND,
-            error_message: Some(format!("user {user:?} does not exist or has no SCRAM credentials")),
+            error_message: Some(format!(
+                "user {:?} does not exist or has no SCRAM credentials",
+                wire::redaction::redact(&*user)
+            )),
             user,
             ..Default::default()
         },

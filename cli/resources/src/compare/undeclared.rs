@@ -55,20 +55,36 @@ pub(super) fn compare(comparison: &mut Comparison<'_>, policy: UndeclaredPolicy)
             );
         }
         UndeclaredPolicy::Delete => {
+            keep_denials_of_deleted_users(comparison, &mut undeclared);
             check_unused(comparison, &undeclared);
             delete_subjects(comparison, &undeclared);
             undeclared.into_iter().rev().for_each(|(id, acl)| delete(comparison, id, acl));
         }
         UndeclaredPolicy::Release => {
-            for (id, acl) in undeclared {
-                comparison.plan.releases.push(resource_ref(&id, acl));
-                let fields = [("owner".to_owned(), (json!(owner), Value::Null))].into();
-                let change = ResourceChange { id, action: ChangeAction::Update, fields, loss: None };
-                comparison.plan.changes.push(change);
-            }
+            undeclared.into_iter().for_each(|(id, acl)| release(comparison, id, acl))
         }
     }
     Ok(())
+}
+
+fn release(comparison: &mut Comparison<'_>, id: ResourceId, acl: Option<&AclEntry>) {
+    comparison.plan.releases.push(resource_ref(&id, acl));
+    let fields = [("owner".to_owned(), (json!(comparison.declared.owner), Value::Null))].into();
+    comparison.plan.changes.push(ResourceChange { id, action: ChangeAction::Update, fields, loss: None });
+}
+
+/// A certificate or an access token can still present the name of a deleted user, so its deny ACLs only lose their
+/// owner.
+fn keep_denials_of_deleted_users(comparison: &mut Comparison<'_>, deleted: &mut ResourceIndex<'_>) {
+    let (declared, state) = (comparison.declared, comparison.state);
+    for acl in state.resources.acls.union(&declared.acls) {
+        if acl.deny && deleted.contains_key(&User.id(&acl.principal)) {
+            comparison.plan.kept_denials.push(acl.clone());
+            if let Some((id, acl)) = deleted.remove_entry(&Acl.id(acl)) {
+                release(comparison, id, acl);
+            }
+        }
+    }
 }
 
 pub(super) fn index(set: &ResourceSet) -> ResourceIndex<'_> {
@@ -143,7 +159,7 @@ fn check_unused(comparison: &mut Comparison<'_>, deleted: &ResourceIndex<'_>) {
     for acl in state.resources.acls.union(&declared.acls) {
         if acl.is_built_in() {
             uses.insert(Acl.id(acl), "it is built in".to_owned());
-        } else if !deleted.contains_key(&Acl.id(acl)) {
+        } else if !acl.deny && !deleted.contains_key(&Acl.id(acl)) {
             uses.insert(User.id(&acl.principal), format!("that would also delete the ACL {acl}"));
         }
     }

@@ -9,7 +9,7 @@ use wire::pb;
 
 use self::args::{AclCommand, AclOperationArg, AclResourceType, AclSelectorArgs};
 use super::format_helpers::non_empty;
-use super::revocation_warning::with_revocation_warning;
+use super::revocation_warning::{warn_about_remaining_grants, with_revocation_warning};
 use crate::context::CommandContext;
 use crate::error_hints;
 use crate::exit_codes::{CommandFailure, DENIED};
@@ -141,7 +141,8 @@ async fn remove(
     if rules.is_empty() {
         return context.show_empty(&RULES);
     }
-    let removed = change_acls(context, rules, true).await?.iter().map(row).collect();
+    let removed = change_acls(context, rules.clone(), true).await?.iter().map(row).collect();
+    warn_about_remaining_grants(context, rules).await;
     context.out.show(CommandOutput::list(&RULES, removed).note_if_empty("no matching ACLs"))
 }
 

@@ -3,11 +3,12 @@
 pub(crate) mod args;
 
 use client::Client;
-use resources::model::ResourceSet;
+use resources::model::{ResourceKind, ResourceSet};
 use resources::{ChangeAction, Plan, Reconciler, ResourceChange, UndeclaredPolicy};
 use serde_json::{Value, json};
 
 use self::args::{ApplyArgs, ResourceFileArgs};
+use super::revocation_warning::remaining_access;
 use crate::context::CommandContext;
 use crate::exit_codes::{CommandFailure, UNHEALTHY};
 use crate::output::{CommandOutput, Row, join_truncated, kind};
@@ -51,6 +52,12 @@ pub(crate) async fn run(context: &CommandContext, args: &ApplyArgs) -> Result<()
         })?;
         let warning = |id| format!("{id} has changed since the plan was shown, and was left alone");
         stderr_messages::warn(&Vec::from_iter(skipped.iter().map(warning)));
+        for ResourceChange { id, action, fields, .. } in &plan.changes {
+            let is_updated = *action == ChangeAction::Update && fields.keys().any(|field| field != "owner");
+            if id.kind == ResourceKind::User && (is_updated || *action == ChangeAction::Delete) {
+                stderr_messages::warn(&remaining_access(context, &id.name).await);
+            }
+        }
         format!("applied {}", pluralize((plan.changes.len() - skipped.len()) as u64, "change"))
     };
     if context.out.is_human_readable() && !plan.changes.is_empty() {

@@ -18,8 +18,9 @@ pub(crate) enum BackupCommand {
         after_help = "Each run creates a restore point: a state of the topics that you can restore later. After \
              Ctrl-C or a failure, run the same command again to \
          resume. Only one command per backup name can run at a time.\n\nIf authentication is enabled, this \
-         requires the read and describe permissions on the topics, and the describe permission on their \
-         groups.\n\nExamples:\n  altair-cli backup create nightly --to /mnt/backups --topic \
+         requires the read and describe permissions on the topics, and the describe permission on the \
+         cluster and the topics' groups.\n\nExamples:\n  \
+         altair-cli backup create nightly --to /mnt/backups --topic \
          orders\n  altair-cli backup create nightly --to s3://backups/shop --keep 30d"
     )]
     Create(BackupCreateArgs),

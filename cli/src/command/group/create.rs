@@ -12,6 +12,7 @@ use super::super::queue::lookups::missing_topics_note;
 use super::super::queue::output_format as queue;
 use super::args::{GroupCreateArgs, GroupMode, NewGroupStartPosition};
 use super::group_kind_lookup;
+use super::name_conflict;
 use super::output_format::{GROUPS, group_row};
 use crate::context::{CommandContext, millis};
 use crate::error_hints::shell_quote;
@@ -50,8 +51,8 @@ async fn create_queue(context: &CommandContext, args: &GroupCreateArgs) -> Resul
     };
     let request =
         pb::CreateQueueRequest { name: args.name.clone(), settings: Some(settings), dry_run: args.dry_run };
-    let admin = context.client()?.queues();
-    let description = admin.create_queue(context.log_request("Queues/CreateQueue", request)).await?;
+    let description =
+        name_conflict::create_queue(context, context.log_request("Queues/CreateQueue", request)).await?;
     stderr_messages::warn(&description.warnings);
     Ok(Row::from_json(&GROUPS, queue::summary_json(&description)))
 }
@@ -66,6 +67,7 @@ async fn create_stream_group(
     if exists(context, &args.name).await? {
         let message = format!("group {:?} already exists", args.name);
         let error = ApiError::new(ErrorCode::Conflict, message);
+        name_conflict::check_same_kind(context, &args.name, None, &error).await?;
         let name = shell_quote(&args.name).unwrap_or_default();
         return Err(CommandFailure::Api(
             error.hint(format!("to reset its offsets: altair-cli group seek {name} --to earliest")),

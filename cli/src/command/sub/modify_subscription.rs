@@ -14,6 +14,7 @@ use super::args::{
 };
 use super::output_format::{SUBSCRIPTIONS, changed_row};
 use super::webhook_headers;
+use crate::command::group::name_conflict;
 use crate::context::{CommandContext, millis};
 use crate::error_hints::shell_quote;
 use crate::exit_codes::CommandFailure;
@@ -40,7 +41,7 @@ pub(super) async fn create(
     let request =
         pb::CreateQueueRequest { name: args.name.clone(), settings: Some(settings), dry_run: args.dry_run };
     context.log_request("Queues/CreateQueue", redact_header_values(&request.settings));
-    let subscription = context.client()?.queues().create_queue(request).await?;
+    let subscription = name_conflict::create_queue(context, request).await?;
     stderr_messages::warn(&subscription.warnings);
     warn_if_settings_ignored(&args.requests, &subscription);
     if let Some(missing) = missing_topics_note(context, &args.topics).await {

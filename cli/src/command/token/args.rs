@@ -23,13 +23,13 @@ pub(crate) enum TokenCommand {
         #[arg(long, default_value = "", hide_default_value = true)]
         note: String,
     },
-    /// List API tokens, without their secret values
+    /// List API tokens, without their secrets. Without describe on the cluster, list only your own
     #[command(after_help = "Example: altair-cli token list")]
     List,
     /// Revoke API tokens. Sessions that use them end within seconds
     #[command(after_help = "Example: altair-cli token delete 79df2b274f0f")]
     Delete {
-        /// Token IDs
+        /// Token IDs, or the tokens themselves
         #[arg(required = true)]
         ids: Vec<String>,
         /// Do not ask for confirmation

@@ -2,15 +2,17 @@
 
 pub(crate) mod args;
 
+use std::collections::BTreeSet;
 use std::io::Write as _;
 
 use serde_json::json;
 use wire::error_code::ErrorCode;
 use wire::pb;
+use wire::redaction::api_token_id;
 
 use self::args::TokenCommand;
 use super::format_helpers::{non_empty, nonzero_time};
-use super::revocation_warning::with_revocation_warning;
+use super::revocation_warning::{remaining_access, with_revocation_warning};
 use crate::context::CommandContext;
 use crate::exit_codes::CommandFailure;
 use crate::output::{CommandOutput, OutputFormat, Row, kind};
@@ -56,7 +58,11 @@ pub(crate) async fn run(context: &CommandContext, command: TokenCommand) -> Resu
             context.out.show(CommandOutput::list(&TOKENS, keys.iter().map(row).collect()))
         }
         TokenCommand::Delete { ids, yes } => {
+            let ids = Vec::from_iter(ids.iter().map(|id| api_token_id(id).unwrap_or(id).to_owned()));
             stderr_messages::confirm(&format!("delete {}", ids.join(", ")), yes, "")?;
+            let keys = security.list_keys(pb::ListKeysRequest {}).await.unwrap_or_default().keys;
+            let users =
+                BTreeSet::from_iter(keys.iter().filter(|key| ids.contains(&key.id)).map(|key| &key.user));
             let delete = async |id: &str| {
                 let request = pb::DeleteKeyRequest { id: id.to_owned() };
                 let request = context.log_request("Security/DeleteKey", request);
@@ -64,7 +70,11 @@ pub(crate) async fn run(context: &CommandContext, command: TokenCommand) -> Resu
                 let json = json!({ "id": id, "deleted": true });
                 Ok(Row::from_json_with_cells(&TOKENS, json, [("USER", "deleted".to_owned())]))
             };
-            context.show_each(&TOKENS, &ids, delete).await
+            context.show_each(&TOKENS, &ids, delete).await?;
+            for user in users {
+                stderr_messages::warn(&remaining_access(context, user).await);
+            }
+            Ok(())
         }
     }
 }

@@ -47,7 +47,7 @@ pub(crate) enum UserCommand {
     /// Show the user that you are authenticated as
     #[command(after_help = "Example: altair-cli user whoami")]
     Whoami,
-    /// Delete users and their API tokens. Their sessions end within seconds
+    /// Delete users with their API tokens and allow ACLs. Their sessions end within seconds
     #[command(after_help = "Example: altair-cli user delete alice")]
     Delete {
         /// Names of users

@@ -8,7 +8,7 @@ use wire::pb;
 
 use self::args::UserCommand;
 use super::format_helpers::nonzero_time;
-use super::revocation_warning::with_revocation_warning;
+use super::revocation_warning::{remaining_access, warn_about_remaining_grants, with_revocation_warning};
 use crate::command::acl::split_principals;
 use crate::context::CommandContext;
 use crate::error_hints::shell_quote;
@@ -42,16 +42,23 @@ pub(crate) async fn run(context: &CommandContext, command: UserCommand) -> Resul
                 .flat_map(|list| split_principals(list))
                 .filter(|role| !role.is_empty())
                 .collect();
-            put_user(context, pb::PutUserRequest { name, password: String::new(), roles, exists: true }).await
+            update_roles(context, &name, roles).await
         }
         UserCommand::Passwd { name, password } => {
             let password = password.read(&name)?;
             context.log_request("Security/ChangePassword", &name);
             let request = pb::ChangePasswordRequest { name: name.clone(), password };
+            // Callers who change their own password cannot ask afterwards.
+            let remaining = remaining_access(context, &name).await;
             with_revocation_warning(context, context.client()?.security().change_password(request)).await?;
+            stderr_messages::warn(&remaining);
             stderr_messages::note(&format!(
                 "changed the password of {name}; sessions that used the old password have ended"
             ));
+            stderr_messages::note(
+                "to change an application's password without downtime, see \
+                 docs/credentials.md#change-an-applications-password",
+            );
             Ok(())
         }
         UserCommand::List => list(context).await,
@@ -71,6 +78,39 @@ async fn put_user(context: &CommandContext, request: pb::PutUserRequest) -> Resu
     let name = shell_quote(&name).unwrap_or_default();
     let next = format!("next: altair-cli acl add --principal {name} --allow read,write --topic orders");
     context.out.show(CommandOutput::single(&USERS, row(&user)).note_if(has_no_roles, next))
+}
+
+/// Replaces a user's roles, and reports what has become of the ACLs of the removed ones.
+async fn update_roles(
+    context: &CommandContext,
+    name: &str,
+    roles: Vec<String>,
+) -> Result<(), CommandFailure> {
+    let security = context.client()?.security();
+    let users = security.list_users(pb::ListUsersRequest {}).await.unwrap_or_default().users;
+    let previous = users.into_iter().filter(|user| user.name == name).flat_map(|user| user.roles);
+    let removed =
+        Vec::from_iter(previous.filter(|role| !roles.contains(role)).map(|role| format!("role:{role}")));
+    put_user(
+        context,
+        pb::PutUserRequest { name: name.to_owned(), password: String::new(), roles, exists: true },
+    )
+    .await?;
+    if removed.is_empty() {
+        return Ok(());
+    }
+    let acls = security.list_rules(pb::ListRulesRequest {}).await.unwrap_or_default().rules;
+    let for_user = |acl: &pb::Rule| pb::Rule { id: String::new(), who: name.to_owned(), ..acl.clone() };
+    let lost = acls.iter().filter(|acl| removed.contains(&acl.who));
+    for denial in lost.clone().filter(|acl| acl.deny) {
+        let outcome = match acls.iter().find(|acl| acl.who == name && for_user(acl) == for_user(denial)) {
+            Some(copy) => format!("still applies to {name}; to lift it: altair-cli acl remove {}", copy.id),
+            None => format!("no longer applies to {name}"),
+        };
+        stderr_messages::warn(&[format!("deny ACL {} of {} {outcome}", denial.id, denial.who)]);
+    }
+    warn_about_remaining_grants(context, lost.map(for_user).collect()).await;
+    Ok(())
 }
 
 async fn list(context: &CommandContext) -> Result<(), CommandFailure> {
@@ -97,6 +137,7 @@ async fn delete(context: &CommandContext, names: &[String], yes: bool) -> Result
         let request = pb::DeleteUserRequest { name: name.to_owned() };
         let request = context.log_request("Security/DeleteUser", request);
         with_revocation_warning(context, security.delete_user(request)).await?;
+        stderr_messages::warn(&remaining_access(context, name).await);
         let json = json!({ "name": name, "deleted": true });
         Ok(Row::from_json_with_cells(&USERS, json, [("PASSWORD", "deleted".to_owned())]))
     };

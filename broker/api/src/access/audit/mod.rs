@@ -223,7 +223,13 @@ impl AccessLayer {
     }
 
     /// Records a successful or failed login in the audit log.
-    pub(crate) fn audit_login(&self, actor: AuditActor, failure: Option<&ApiError>) {
+    pub(crate) fn audit_login(&self, mut actor: AuditActor, failure: Option<&ApiError>) {
+        let security = self.security();
+        let is_known = |name: &str| security.users.contains_key(name) || security.acl_index.has_deny(name);
+        // An unknown name may be a password that was typed into the wrong field.
+        if failure.is_some() && !actor.user.is_empty() && !is_known(&actor.user) {
+            "(unknown)".clone_into(&mut actor.user);
+        }
         self.audit_log.add_deduplicated(AuditEntry {
             time_ms: self.now_ms(),
             actor,

@@ -11,6 +11,7 @@ use serde::Serialize;
 use serde_json::Value;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
+use wire::redaction::redact;
 
 use crate::access::connection_limits::address_limit_key;
 use crate::{Operation, RequestContext};
@@ -265,5 +266,5 @@ impl AdmittedRequestAudit {
 
 fn encode_entry(entry: &AuditEntry) -> EncodedAuditEntry {
     // Serializing plain values cannot fail.
-    (entry.time_ms, serde_json::to_string(entry).unwrap_or_default())
+    (entry.time_ms, redact(serde_json::to_string(entry).unwrap_or_default()).into_owned())
 }

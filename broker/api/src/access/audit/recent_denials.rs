@@ -6,6 +6,7 @@ use std::sync::{Mutex, PoisonError};
 use engine::security::ResourceKind;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
+use wire::redaction::redact;
 
 use crate::RequestContext;
 
@@ -51,7 +52,7 @@ impl RecentDenials {
         if !is_tracked(error.code) {
             return;
         }
-        let truncate = |text: &str| text.chars().take(MAX_TEXT_CHARS).collect::<String>();
+        let truncate = |text: &str| redact(text).chars().take(MAX_TEXT_CHARS).collect::<String>();
         let name = error.code.name();
         let host = context.host.map(|host| host.to_canonical().to_string()).unwrap_or_default();
         let key = (name, kind.name(), truncate(resource), truncate(&context.client_id), host.clone());

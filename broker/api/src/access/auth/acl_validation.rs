@@ -18,6 +18,7 @@ const USER_BYTES_MAX: usize = wire::limits::TOPIC_NAME_LEN_MAX;
 
 /// Validates a stored user's name or role: it must be printable and must not contain ACL syntax.
 pub(crate) fn validate_principal_name(name: &str) -> Result<(), ApiError> {
+    reject_secret(name)?;
     let is_valid = (1..=USER_BYTES_MAX).contains(&name.len())
         && !name.chars().any(char::is_control)
         && name.trim() == name
@@ -30,6 +31,17 @@ pub(crate) fn validate_principal_name(name: &str) -> Result<(), ApiError> {
     Err(invalid(
         "invalid user or role name",
         "use 1 to 249 bytes of printable text without ':' or '/', such as alice or shop.billing",
+    ))
+}
+
+/// Fails if a name contains a token, which everyone who may list users or ACLs could then read.
+fn reject_secret(name: &str) -> Result<(), ApiError> {
+    if wire::redaction::redact(name) == name {
+        return Ok(());
+    }
+    Err(invalid(
+        "a name cannot contain a token or secret",
+        "use the name of the token's user; to revoke a token, delete it",
     ))
 }
 
@@ -54,6 +66,8 @@ fn validate_acl_principal(principal: &str) -> Result<(), ApiError> {
 
 /// Validates a new ACL.
 pub(crate) fn validate_acl(rule: &AclRule) -> Result<(), ApiError> {
+    reject_secret(&rule.principal)?;
+    reject_secret(&rule.name)?;
     validate_acl_principal(&rule.principal)?;
     validate_resource_name(rule.kind, &rule.name, rule.prefix)?;
     validate_permission(rule)?;

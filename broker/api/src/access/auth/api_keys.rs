@@ -11,6 +11,7 @@ use engine::security::{API_KEY_PREFIX, ApiKey, SecurityEntry, api_key_path, key_
 use futures::future::BoxFuture;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
+use wire::redaction::api_token_id;
 
 use crate::access::AccessLayer;
 use crate::access::audit::pending_entries::AdmittedRequestAudit;
@@ -131,7 +132,7 @@ impl AccessLayer {
         })
     }
 
-    /// Deletes an API key.
+    /// Deletes an API key, given its ID or the key itself.
     ///
     /// # Errors
     /// `UnknownUser` if the key does not exist.
@@ -141,6 +142,7 @@ impl AccessLayer {
         id: String,
     ) -> BoxFuture<'_, Result<(), ApiError>> {
         let (caller, deadline) = (context.clone(), context.deadline);
+        let id = api_token_id(&id).unwrap_or(&id).to_owned();
         let owner = self.security().api_keys.get(&id).map(|key| key.user.clone());
         let is_own = owner.is_some_and(|owner| context.principal.name() == owner);
         let names: &[&str] = if is_own { &[] } else { &[CLUSTER_RESOURCE] };
@@ -156,13 +158,17 @@ impl AccessLayer {
         })
     }
 
-    /// Lists all API keys, without their secrets.
+    /// Lists all API keys, without their secrets. A stored user without permission gets only their own.
     ///
     /// # Errors
     /// Only the errors common to all requests.
     pub fn list_api_keys(&self, context: &RequestContext) -> Result<Vec<ApiKeyDescription>, ApiError> {
-        self.admit(context, Operation::ListKeys, &[CLUSTER_RESOURCE])?;
-        Ok(self.security().api_keys.iter().map(|(id, key)| describe_key(id, key)).collect())
+        let (security, caller) = (self.security(), context.principal.name());
+        let names: &[&str] = if security.users.contains_key(caller) { &[] } else { &[CLUSTER_RESOURCE] };
+        self.admit(context, Operation::ListKeys, names)?;
+        let sees_all = self.is_allowed(context, Operation::ListKeys, CLUSTER_RESOURCE);
+        let keys = security.api_keys.iter().filter(|(_, key)| sees_all || key.user == caller);
+        Ok(keys.map(|(id, key)| describe_key(id, key)).collect())
     }
 
     pub(crate) fn generate_api_key(&self, id: &str, user: &str) -> (SecretText, ApiKey) {

@@ -62,7 +62,7 @@ impl AccessLayer {
         }
         let security = self.security();
         if let Principal::User(login) = &context.principal
-            && let Err(error) = check_not_revoked(&security, login, self.now_ms())
+            && let Err(error) = self.check_login(&security, login)
         {
             return Some((names.first()?, error));
         }
@@ -188,11 +188,24 @@ impl AccessLayer {
     /// `LoginExpired`.
     pub fn check_credentials(&self, context: &RequestContext) -> Result<(), ApiError> {
         match &context.principal {
-            Principal::User(login) if self.is_security_enabled() => {
-                check_not_revoked(&self.security(), login, self.now_ms())
-            }
+            Principal::User(login) if self.is_security_enabled() => self.check_login(&self.security(), login),
             _ => Ok(()),
         }
+    }
+
+    /// Fails if a login has expired or was revoked, or if a stored user has taken the name of an external one.
+    pub(super) fn check_login(
+        &self,
+        security: &SecurityState,
+        login: &AuthenticatedUser,
+    ) -> Result<(), ApiError> {
+        check_not_revoked(security, login, self.now_ms())?;
+        let name_check = match login.auth_method {
+            AuthMethod::OidcToken => self.check_token_user_name(security, &login.name),
+            AuthMethod::SsoSession { .. } => self.check_sso_user_name(security, &login.name),
+            _ => Ok(()),
+        };
+        name_check.map_err(|error| ApiError { code: ErrorCode::LoginExpired, ..error })
     }
 
     /// Evaluates the ACLs for the caller and one resource.

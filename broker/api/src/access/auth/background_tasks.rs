@@ -14,7 +14,6 @@ use wire::error_code::ErrorCode;
 use crate::SecretText;
 use crate::access::AccessLayer;
 use crate::access::auth::acl_validation::validate_acl;
-use crate::access::auth::authorize::check_not_revoked;
 use crate::access::auth::built_in_acls::built_in_acls;
 use crate::access::auth::lockout::has_administrator;
 use crate::access::auth::security_admin::{put_entry, unknown_user};
@@ -28,6 +27,9 @@ const RETRY_BACKOFF: Duration = Duration::from_secs(1);
 pub(crate) const LEVEL_RAISE_TIMEOUT: Duration = Duration::from_secs(10);
 /// ID of the bootstrap API key, which is used to set the initial administrator's password.
 const BOOTSTRAP_KEY_ID: &str = "first";
+
+/// The start of the only log event that is meant to contain a secret.
+pub const BOOTSTRAP_TOKEN_NOTICE: &str = "the cluster has no administrator yet; set a password for user";
 
 impl AccessLayer {
     /// Spawns the tasks that create the initial administrator and that close connections with invalid
@@ -73,10 +75,8 @@ impl AccessLayer {
 
     /// Closes connections whose credentials have expired or were revoked.
     fn close_expired_connections(&self) {
-        let (security, now_ms) = (self.security(), self.now_ms());
-        self.connections
-            .registry()
-            .close_invalid(|login| check_not_revoked(&security, login, now_ms).is_ok());
+        let security = self.security();
+        self.connections.registry().close_invalid(|login| self.check_login(&security, login).is_ok());
     }
 
     async fn create_initial_admin(&self) -> Result<(), ApiError> {
@@ -142,10 +142,7 @@ impl AccessLayer {
             SecurityEntryPrecondition::Any,
         ));
         self.commit_security_changes(changes, deadline).await?;
-        tracing::warn!(
-            "the cluster has no administrator yet; set a password for user {name:?} with this token: {}",
-            token.0
-        );
+        tracing::warn!("{BOOTSTRAP_TOKEN_NOTICE} {name:?} with this token: {}", token.0);
         Ok(())
     }
 }

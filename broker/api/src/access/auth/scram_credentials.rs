@@ -20,7 +20,8 @@ impl AccessLayer {
     /// unchanged.
     ///
     /// A missing user is created. A user left without a password, role or API key is deleted, but the ACLs
-    /// for that name remain. Existing sessions are invalidated only if a credential is replaced by a
+    /// for that name remain. With an OIDC issuer the user stays, because an access token could otherwise take
+    /// over those ACLs. Existing sessions are invalidated only if a credential is replaced by a
     /// different one or removed. The same password with a new salt cannot be recognized, so it counts as
     /// different.
     ///
@@ -75,10 +76,15 @@ impl AccessLayer {
                     // ACLs that still name this user must not count as providing an administrator.
                     self.check_admin_remains(&self.user_deletion_changes(&name))?;
                 }
-                let keep_user = may_log_in || !user.roles.is_empty();
+                let reserves_name = !self.deps().config.oidc.issuer.is_empty();
+                let keep_user = may_log_in || !user.roles.is_empty() || reserves_name;
                 Ok(keep_user.then_some(SecurityEntry::User(user)))
             };
-            self.edit_security_entry(&user_path(&name), edit, &caller).await.map(drop)
+            self.edit_security_entry(&user_path(&name), edit, &caller).await?;
+            if passwords.values().any(Option::is_none) {
+                self.log_remaining_access(&name, deadline);
+            }
+            Ok(())
         })
     }
 }

@@ -115,8 +115,11 @@ impl AccessLayer {
     ) -> BoxFuture<'_, Result<UserDescription, ApiError>> {
         let caller = context.clone();
         let admitted = self.admit(context, Operation::PutUser, &[CLUSTER_RESOURCE]);
-        let audited = [user_path(&request.name)];
-        self.run_admitted(admitted.map(|audit| audit.with_resources(self, audited)), async move {
+        let user = User { stamp: 0, verifiers: Vec::new(), roles: request.roles.clone(), created_ms: 0 };
+        let role_change =
+            put_entry(user_path(&request.name), &SecurityEntry::User(user), SecurityEntryPrecondition::Any);
+        let audited = || self.audited_paths(vec![role_change]);
+        self.run_admitted(admitted.map(|audit| audit.with_resources(self, audited())), async move {
             let PutUserRequest { name, password, roles, exists } = request;
             self.save_user(UserChange { name, roles: Some(roles), password, exists }, &caller).await
         })
@@ -255,7 +258,7 @@ impl AccessLayer {
         ))
     }
 
-    /// Deletes a user, along with their API keys and the ACLs that name them. Their connections are closed
+    /// Deletes a user, along with their API keys and the allow ACLs that name them. Their connections are closed
     /// within seconds.
     ///
     /// # Errors
@@ -263,8 +266,8 @@ impl AccessLayer {
     pub fn delete_user(&self, context: &RequestContext, name: String) -> BoxFuture<'_, Result<(), ApiError>> {
         let (caller, deadline) = (context.clone(), context.deadline);
         let admitted = self.admit(context, Operation::DeleteUser, &[CLUSTER_RESOURCE]);
-        let audited = [user_path(&name)];
-        self.run_admitted(admitted.map(|audit| audit.with_resources(self, audited)), async move {
+        let audited = || self.audited_paths(self.user_deletion_changes(&name));
+        self.run_admitted(admitted.map(|audit| audit.with_resources(self, audited())), async move {
             if !self.security().users.contains_key(&name) {
                 return Err(unknown_user(&name));
             }
@@ -273,12 +276,19 @@ impl AccessLayer {
         })
     }
 
-    /// The changes that delete a user, their API keys and their ACLs.
+    /// The paths of the entries that `changes` write, and of the deny ACLs that users inherit through them.
+    fn audited_paths(&self, mut changes: Vec<SecurityEntryWrite>) -> Vec<String> {
+        changes.extend(self.inherited_denials(&changes, &|_| true));
+        changes.into_iter().take(MAX_ACLS_PER_REQUEST).map(|change| change.key).collect()
+    }
+
+    /// The changes that delete a user, their API keys and their allow ACLs. Deny ACLs stay, because a certificate or
+    /// an access token can still present the name.
     pub(crate) fn user_deletion_changes(&self, name: &str) -> Vec<SecurityEntryWrite> {
         let security = self.security();
         let keys = security.api_keys.iter().filter(|(_, key)| key.user == name);
         let keys = keys.map(|(id, _)| remove_entry(api_key_path(id), SecurityEntryPrecondition::Any));
-        let rules = security.acls.values().filter(|rule| rule.principal == name);
+        let rules = security.acls.values().filter(|rule| rule.allow && rule.principal == name);
         let rules = rules.map(|rule| remove_entry(acl_path(rule), SecurityEntryPrecondition::Any));
         let user = remove_entry(user_path(name), SecurityEntryPrecondition::Present);
         std::iter::once(user).chain(keys).chain(rules).collect()
@@ -493,7 +503,8 @@ impl AccessLayer {
         self.commit_security_changes_as(None, changes, deadline).await
     }
 
-    /// Like [`Self::commit_security_changes`], but also rejects changes that would lock out `caller`.
+    /// Like [`Self::commit_security_changes`], but also rejects changes that would lock out `caller`, and adds the
+    /// deny ACLs that users inherit.
     pub(super) async fn commit_security_changes_as(
         &self,
         caller: Option<&RequestContext>,
@@ -514,6 +525,9 @@ impl AccessLayer {
             }
         }
         let guard = self.security_update_lock.lock().await;
+        if caller.is_some() {
+            changes.extend(self.inherited_denials(&changes, &|_| true));
+        }
         // The preconditions are read first, so that they also cover a change during the checks.
         let preconditions =
             caller.map(|caller| self.caller_preconditions(caller, &changes)).unwrap_or_default();

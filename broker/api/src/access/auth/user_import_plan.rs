@@ -2,7 +2,8 @@
 //! this one. It performs no I/O.
 //!
 //! A mirror marks each entry that it copies: `mirrored/PATH` holds the source's cluster id. It replaces and
-//! deletes only marked entries. The marks outlive the mirror and the entries, so that a failback can tell the
+//! deletes only marked entries, and the API keys and allow ACLs of a deleted user.
+//! The marks outlive the mirror and the entries, so that a failback can tell the
 //! original cluster which of its entries were changed or deleted in the meantime.
 
 #[cfg(test)]
@@ -153,6 +154,12 @@ impl UserImportPlan {
         plan
     }
 
+    /// The names of the users that the plan deletes.
+    pub(crate) fn deleted_users(&self) -> BTreeSet<String> {
+        let revoked = self.steps.keys().filter(|(phase, _)| *phase == ImportPhase::Revoke);
+        revoked.filter_map(|(_, path)| path.strip_prefix("user/")).map(str::to_owned).collect()
+    }
+
     /// The groups of writes, in the order in which they must be committed.
     pub(crate) fn steps(&self) -> impl Iterator<Item = &Vec<SecurityEntryWrite>> {
         self.steps.values()
@@ -193,7 +200,7 @@ impl UserImportPlan {
     }
 
     /// Writes or deletes an entry together with its mark.
-    fn set(
+    pub(crate) fn set(
         &mut self,
         local: &LocalEntries,
         path: &str,

@@ -173,6 +173,18 @@ fn pruning_an_acl_needs_a_confirmation_only_if_it_denies() {
 }
 
 #[test]
+fn pruning_a_user_keeps_its_deny_acls() {
+    let mut cluster =
+        cluster_with("users: [{name: u}], acls: [{principal: u, topic: a, allow: [read], deny: [write]}]");
+    for _ in 0..2 {
+        let plan = cluster.plan(&owned("users: []"), Delete).unwrap();
+        cluster.execute("o", &plan, usize::MAX);
+        assert!(cluster.0.resources.users.is_empty());
+        assert_eq!(Vec::from_iter(cluster.0.resources.acls.iter().map(|acl| acl.deny)), [true]);
+    }
+}
+
+#[test]
 fn topic_that_was_only_reserved_is_not_pruned() {
     let mut cluster = ModelCluster::default();
     let plan = cluster.plan(&owned("topics: [{name: a}]"), Keep).unwrap();

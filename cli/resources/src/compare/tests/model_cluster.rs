@@ -104,7 +104,7 @@ impl ModelCluster {
             Operation::DeleteQuota(_) => _ = set.quotas.remove(&name).unwrap(),
             Operation::DeleteUser => {
                 set.users.remove(&name).unwrap();
-                set.acls.retain(|acl| acl.principal != name);
+                set.acls.retain(|acl| acl.deny || acl.principal != name);
             }
         }
         assert!(
