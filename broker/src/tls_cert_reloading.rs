@@ -17,6 +17,7 @@ const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 fn read_files(config: &TlsConfig) -> Result<TlsPemContents, TlsCertLoadError> {
     let read_file = |key, path: &String| {
         std::fs::read(path).map_err(|error| {
+            let path = wire::redaction::redact(path);
             TlsCertLoadError::Unreadable(format!("cannot read {path:?} (set by {key}): {error}"))
         })
     };

@@ -40,7 +40,7 @@ class LibrdkafkaClient:
             self.settings |= {
                 "security.protocol": "SASL_SSL",
                 "ssl.ca.location": CA,
-                "sasl.mechanism": "PLAIN",
+                "sasl.mechanism": "SCRAM-SHA-256",
                 "sasl.username": USER,
                 "sasl.password": PASSWORD,
             }

@@ -1,4 +1,4 @@
-//! Removes tokens and signing secrets from text, because people paste them in place of names. Errors, log events,
+//! Removes tokens, private keys and signing secrets from text, because people paste them in place of names. Errors, log events,
 //! trace spans and audit entries all pass through [`redact`].
 
 use std::borrow::Cow;
@@ -10,12 +10,14 @@ const API_TOKEN_PREFIX: &str = "altair_key_";
 type PublicLength = fn(&str) -> Option<usize>;
 
 /// For each kind of secret: its prefix, its characters besides letters and digits, and its public part.
-const SECRET_FORMATS: [(&str, &str, PublicLength); 4] = [
+const SECRET_FORMATS: [(&str, &str, PublicLength); 5] = [
     (API_TOKEN_PREFIX, "_-", |word| api_token_id(word).map(|id| API_TOKEN_PREFIX.len() + id.len() + 1)),
     ("altair_session_", "_-.", |word| (word.len() >= 60).then_some("altair_session_".len())),
     ("whsec_", "_+/=%", |word| (word.len() >= 38).then_some("whsec_".len())),
     // The first two parts of a JSON Web Token are JSON objects in base64.
-    ("eyJ", "_-.", |word| word.contains(".ey").then_some(0)),
+    ("eyJ", "_-.", |word| (word.contains(".ey") && word.len() >= 60).then_some(0)),
+    // PEM text in place of a file name can include a private key. Its line breaks may be escaped.
+    ("-----BEGIN", "-+/= \r\n\\", |word| word.contains("PRIVATE KEY-----").then_some(0)),
 ];
 
 /// Returns the ID in an API token, or `None` if `text` is not an API token. The secret may be incomplete.
@@ -41,7 +43,9 @@ fn redact_all_formats(mut text: Cow<'_, str>) -> Cow<'_, str> {
         while let Some(start) = rest.find(prefix) {
             let (before, candidate) = rest.split_at(start);
             let end = candidate.find(|c: char| !c.is_ascii_alphanumeric() && !symbols.contains(c));
-            let (word, after) = candidate.split_at(end.unwrap_or(candidate.len()));
+            // A final backslash escapes the character after the secret.
+            let word = candidate[..end.unwrap_or(candidate.len())].trim_end_matches('\\');
+            let after = &candidate[word.len()..];
             let (public, secret) = word.split_at(public_length(word).unwrap_or(word.len()));
             redacted.extend([before, public, if secret.is_empty() { "" } else { "[redacted]" }]);
             rest = after;
@@ -63,13 +67,14 @@ mod tests {
             ("altair_key_first_cut".to_owned(), "altair_key_first_"),
             (format!("altair_session_1f.1798907472903.YQ.{random}"), "altair_session_"),
             (format!("whsec_+/{random}="), "whsec_"),
-            (format!("eyJhbGc.eyJzdWI.{random}"), ""),
+            (format!("eyJhbGciOi.eyJzdWIiOi.{random}"), ""),
+            (format!("-----BEGIN EC PRIVATE KEY-----\n{random}\\n{random}=\n-----END"), ""),
         ] {
             let expected = format!("é \"key/{public}[redacted]\", {public}[redacted]");
             assert_eq!(redact(format!("é \"key/{secret}\", {secret}")), expected);
             assert_eq!(redact(&expected), expected);
         }
-        let names = "altair_key_index_lag_records altair_session_events whsec_ surveyJobs.eu";
+        let names = "altair_key_index_lag_records altair_session_events whsec_ surveyJobs.eyetracking";
         assert_eq!(redact(names), names);
     }
 }

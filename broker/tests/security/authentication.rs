@@ -320,3 +320,24 @@ async fn initial_password_works_with_and_without_its_trailing_line_break() {
     access.change_password(&broker_context(), "admin".into(), api::SecretText("new".into())).await.unwrap();
     assert_eq!(check("secret").await, [false; 3]);
 }
+
+/// librdkafka draws its nonce from all printable characters.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn scram_nonce_may_begin_like_an_attribute() {
+    let broker = start_with(secure_config()).await;
+    wait_for_admin(&broker).await;
+    let login = wire::scram::Login::new(wire::scram::Hash::Sha256, "admin", PASSWORD, "r=nonce");
+    let send = async |server_first: &str, client_final| {
+        let request = api::ScramRequest {
+            mechanism: "SCRAM-SHA-256".to_owned(),
+            client_first: login.first(),
+            client_final,
+            server_first: Some(server_first.to_owned()),
+            host: None,
+        };
+        broker.node.api().access.scram_login(request).await.unwrap().message
+    };
+    let server_first = send("", None).await;
+    let (client_final, server_final) = login.last(&server_first).unwrap();
+    assert_eq!(send(&server_first, Some(client_final)).await, server_final);
+}

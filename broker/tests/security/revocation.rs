@@ -179,6 +179,29 @@ async fn revocations_report_what_remains() {
         call(http(&broker), "PATCH /api/v1/users/ann", &headers, r#"{"password":"new"}"#).await;
     assert!(head.contains(kept_id), "{head}");
     admin.check("user delete ann --yes", 0, "deny ann to read topic pay");
+    let entry = wait_for_entry(broker.node.api(), |entry| {
+        entry["names"][0] == "user/ann" && entry["after"].is_null()
+    })
+    .await;
+    assert!(entry["before"].is_object(), "{entry}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn user_does_not_inherit_a_deny_acl_that_is_pruned_with_the_role() {
+    let ((_broker, admin, _), dir) = (start_with_admin().await, tempfile::tempdir().unwrap());
+    let apply = |role: &str, acl: &str| {
+        let file = dir.path().join("resources.yaml");
+        let text = format!(
+            "owner: team\nusers: [{{name: ann, roles: [{role}]}}]\n\
+             acls: [{{principal: ann, topic: pay, allow: [read]}}, {acl}]"
+        );
+        std::fs::write(&file, text).unwrap();
+        admin.run(&format!("apply -f {} --prune --yes", file.display()));
+    };
+    apply("temps", "{principal: 'role:temps', topic: pay, allow: [write], deny: [read]}");
+    assert!(admin.run("acl list").contains("deny"));
+    apply("", "");
+    assert!(!admin.run("acl list").contains("deny"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -236,6 +259,10 @@ async fn secret_in_place_of_a_name_reaches_no_error_or_audit_entry() {
     outputs.push(call(http(&broker), "GET /api/v1/topics", &basic, "").await.2);
     CliSession::with_password(&broker, secret, "admin").check("user whoami", 5, "ALT-1102");
     assert_ne!(log_in_with_scram(&broker, secret, "admin").await.1, 0);
+
+    let caller = login("admin", AuthMethod::Certificate, &[]);
+    let error = broker.node.api().access.delete_api_key(&caller, secret.to_owned()).await.unwrap_err();
+    outputs.push(error.to_string());
 
     // Entries are written in order.
     admin.run("user create last --no-password");

@@ -38,7 +38,10 @@ impl PlanExecutor<'_> {
         // A claim needs the permission to delete, which the new ACLs may deny.
         self.claim(owner, &others, false).await?;
         self.change_acls(&plan.added_acls, false).await?;
+        let earlier_denials = self.copies_of_pruned_denials().await?;
         self.run_phases(Phase::Users, Phase::Quotas).await?;
+        let mut inherited_denials = self.copies_of_pruned_denials().await?;
+        inherited_denials.retain(|acl| !earlier_denials.contains(acl));
         self.claim(owner, &security, false).await?;
         self.release(&plan.releases, false).await?;
         for (co_owner, acls) in &plan.transfers {
@@ -53,6 +56,7 @@ impl PlanExecutor<'_> {
         self.run_phases(Phase::DeleteSecurity, Phase::DeleteSecurity).await?;
         self.change_acls(&plan.kept_denials, false).await?;
         self.change_acls(&plan.removed_acls, true).await?;
+        self.change_acls(&inherited_denials, true).await?;
         self.run_phases(Phase::Caller, Phase::Caller).await
     }
 
@@ -111,6 +115,27 @@ impl PlanExecutor<'_> {
             }
         }
         self.release(&reserved, false).await
+    }
+
+    /// Returns the declared users' copies of the deny ACLs that the plan removes from roles. The broker adds such a copy
+    /// if a user loses the role first.
+    async fn copies_of_pruned_denials(&self) -> Result<Vec<AclEntry>, ApiError> {
+        let pruned =
+            self.plan.removed_acls.iter().filter(|acl| acl.deny && acl.principal.starts_with("role:"));
+        let mut copies = Vec::new();
+        if pruned.clone().next().is_none() {
+            return Ok(copies);
+        }
+        let listed = self.client.security().list_rules(pb::ListRulesRequest {}).await;
+        for mut rule in listed.map_err(ClientError::into_api)?.rules {
+            rule.id.clear();
+            if rule.deny && self.declared.users.contains_key(&rule.who) {
+                let mut candidates =
+                    pruned.clone().map(|acl| AclEntry { principal: rule.who.clone(), ..acl.clone() });
+                copies.extend(candidates.find(|copy| copy.to_rule() == rule));
+            }
+        }
+        Ok(copies)
     }
 
     async fn change_acls(&self, acls: &[AclEntry], remove: bool) -> Result<(), ApiError> {

@@ -48,6 +48,9 @@ async fn request_warnings(context: &CommandContext, request: pb::ListRemainingAc
         Err(error) if matches!(error.code(), ErrorCode::UnsupportedVersion | ErrorCode::NotSupported) => {
             Vec::new()
         }
+        Err(error) if error.code() == ErrorCode::LoginFailed => {
+            vec!["your own credential no longer works; check `token list` with another one".to_owned()]
+        }
         Err(error) => vec![format!("cannot list the access that remains: {:#}", error.into_api())],
     }
 }

@@ -68,7 +68,7 @@ causes! {
     Paused: "paused", Stops, "The group is paused.";
     MissingRight: "missing-right", Stops, "A client lacks a permission that it needs, or has not authenticated.";
     RootKeyMissing: "root-key-missing", Threatens, "A broker's key source does not provide the root key in use, so the broker cannot restart.";
-    CertificateExpired: "certificate-expired", Stops, "A certificate has expired, or expires within 7 days.";
+    CertificateExpired: "certificate-expired", Stops, "A certificate has expired, or expires soon.";
     CertificateUnusable: "certificate-unusable", Threatens, "A broker has not loaded its changed TLS files, or other brokers reject its certificate.";
     RecordsTooLarge: "records-too-large", Stops, "Records are rejected because they exceed the topic's size limit.";
     SchemaViolation: "schema-violation", Stops, "Records are rejected because they violate the topic's schema.";

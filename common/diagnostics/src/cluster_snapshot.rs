@@ -297,6 +297,8 @@ facts! {
         members: Vec<(String, String)>,
         /// The group's progress in each partition, by name (such as `orders/7`).
         partitions: BTreeMap<String, ConsumerProgress>,
+        /// The topics in which the group has offsets, but to which no member subscribes. Empty without members.
+        unsubscribed_topics: BTreeSet<String>,
         /// The group's recent membership changes, oldest first.
         moves: Vec<MembershipChange>,
         /// When the group was created or its last member left, as Unix time in milliseconds.

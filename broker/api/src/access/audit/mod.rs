@@ -265,7 +265,9 @@ impl AccessLayer {
                     Some(name) => self.mirror_state(name),
                     None => security.redacted_entry(path),
                 };
-                names.iter().map(state).collect()
+                // Further names are the user's tokens and ACLs. Programs expect only the user's state.
+                let is_user = matches!(operation, Operation::PutUser | Operation::DeleteUser);
+                names.iter().take(if is_user { 1 } else { names.len() }).map(state).collect()
             }
             ResourceKind::TransactionalId => Vec::new(),
         };

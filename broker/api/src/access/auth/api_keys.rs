@@ -144,6 +144,9 @@ impl AccessLayer {
         let (caller, deadline) = (context.clone(), context.deadline);
         let id = api_token_id(&id).unwrap_or(&id).to_owned();
         let owner = self.security().api_keys.get(&id).map(|key| key.user.clone());
+        // Any other text may be a password, or a part of a token.
+        let is_id = owner.is_some() || api_token_id(&format!("{API_KEY_PREFIX}{id}_")) == Some(id.as_str());
+        let id = if is_id { id } else { "(invalid ID)".to_owned() };
         let is_own = owner.is_some_and(|owner| context.principal.name() == owner);
         let names: &[&str] = if is_own { &[] } else { &[CLUSTER_RESOURCE] };
         let admitted = self.admit(context, Operation::DeleteKey, names);

@@ -511,8 +511,7 @@ impl AccessLayer {
             // accept that.
             last.nonce = stripped;
         }
-        let sent =
-            request.server_first.as_deref().map(|sent| sent.trim_start_matches("r=").split(',').next());
+        let sent = request.server_first.as_deref().map(|sent| sent.strip_prefix("r=")?.split(',').next());
         if sent.is_some_and(|nonce| nonce != Some(last.nonce)) {
             return Err(login_failed("the SCRAM nonce was not issued on this connection"));
         }

@@ -44,13 +44,14 @@ impl AccessLayer {
         if !self.may_describe(context, ResourceKind::Cluster, CLUSTER_RESOURCE) {
             return Ok(warnings);
         }
-        if self.deps().tls.is_some() {
+        if self.deps().tls.as_ref().is_some_and(|tls| tls.authenticates_users()) {
             // Only an ACL for a subject suggests that a stored user has a certificate.
             let grants = self.effective_grants(&security, user);
             let grants =
                 grants.filter(|acl| stored.is_none() || self.may_be_subject_of(user, &acl.principal));
-            let heading =
-                format!("a client certificate for {user:?} can still log in, and these ACLs allow it access");
+            let heading = format!(
+                "a client certificate for {user:?} can still log in, and these ACLs may allow it access"
+            );
             warnings.extend(format_list(&heading, grants.map(format_acl).collect()));
         }
         if stored.is_none() {

@@ -124,6 +124,11 @@ impl BrokerTlsContext {
         })
     }
 
+    /// Returns true if a client certificate authenticates a user.
+    pub fn authenticates_users(&self) -> bool {
+        self.user_from != CertUserNameField::Disabled
+    }
+
     /// Returns the user of a client certificate with this distinguished name, if the subject determines the user.
     pub fn user_for_subject(&self, subject: &str) -> Option<String> {
         common_name(subject).filter(|_| self.user_from == CertUserNameField::CommonName)
@@ -222,7 +227,9 @@ impl BrokerTlsContext {
                     format!("peer certificate does not belong to a broker of this cluster: {error}");
                 io::Error::new(io::ErrorKind::PermissionDenied, message)
             })?;
-        } else if presented.is_some() && presented.as_ref() != loaded.certificates.chain.first() {
+        } else if presented.is_some()
+            && !(from.is_loopback() && presented.as_ref() == loaded.certificates.chain.first())
+        {
             // A tool on the broker's machine may use the broker's own certificate.
             self.certificate_log.record_if_broker_capable(chain, from, &loaded.broker_roots);
         }
