@@ -38,10 +38,7 @@ impl PlanExecutor<'_> {
         // A claim needs the permission to delete, which the new ACLs may deny.
         self.claim(owner, &others, false).await?;
         self.change_acls(&plan.added_acls, false).await?;
-        let earlier_denials = self.copies_of_pruned_denials().await?;
-        self.run_phases(Phase::Users, Phase::Quotas).await?;
-        let mut inherited_denials = self.copies_of_pruned_denials().await?;
-        inherited_denials.retain(|acl| !earlier_denials.contains(acl));
+        let inherited_denials = self.put_users_and_quotas().await?;
         self.claim(owner, &security, false).await?;
         self.release(&plan.releases, false).await?;
         for (co_owner, acls) in &plan.transfers {
@@ -55,8 +52,7 @@ impl PlanExecutor<'_> {
         self.check_still_owned(&[ResourceKind::User, ResourceKind::Quota, ResourceKind::Acl]).await?;
         self.run_phases(Phase::DeleteSecurity, Phase::DeleteSecurity).await?;
         self.change_acls(&plan.kept_denials, false).await?;
-        self.change_acls(&plan.removed_acls, true).await?;
-        self.change_acls(&inherited_denials, true).await?;
+        self.change_acls(&[plan.removed_acls.as_slice(), &inherited_denials].concat(), true).await?;
         self.run_phases(Phase::Caller, Phase::Caller).await
     }
 
@@ -115,6 +111,15 @@ impl PlanExecutor<'_> {
             }
         }
         self.release(&reserved, false).await
+    }
+
+    /// Returns the pruned deny ACLs that users have inherited in this step.
+    async fn put_users_and_quotas(&self) -> Result<Vec<AclEntry>, ApiError> {
+        let earlier = self.copies_of_pruned_denials().await?;
+        self.run_phases(Phase::Users, Phase::Quotas).await?;
+        let mut inherited = self.copies_of_pruned_denials().await?;
+        inherited.retain(|acl| !earlier.contains(acl));
+        Ok(inherited)
     }
 
     /// Returns the declared users' copies of the deny ACLs that the plan removes from roles. The broker adds such a copy
