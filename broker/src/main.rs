@@ -15,5 +15,5 @@ fn main() -> ExitCode {
     if std::env::args_os().next().is_some_and(|program| Path::new(&program).ends_with("altair-cli")) {
         return cli::run(std::env::args_os());
     }
-    commands::run(commands::Args::parse())
+    commands::Args::try_parse().map_or_else(|error| cli::report_usage(&error), commands::run)
 }

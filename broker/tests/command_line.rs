@@ -374,3 +374,15 @@ async fn file_input_yields_same_records_for_any_separator_and_encoding() {
     assert_eq!(stdout_lines(&run(cli(&broker, &["consume", "t", "--from", "-1"])).await), ["Jürgen"]);
     broker.stop().await;
 }
+
+#[tokio::test]
+async fn private_key_in_place_of_a_setting_is_not_printed() {
+    let key = rcgen::KeyPair::generate().unwrap().serialize_pem();
+    for setting in [format!("tls.key={key}"), key.clone()] {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_altair"));
+        command.args(["check-config", "--set", &setting]);
+        let output = run(command).await;
+        let text = stderr_text(&output) + &stdout_lines(&output).concat();
+        assert!(text.contains("[redacted]") && !text.contains(key.lines().nth(1).unwrap()), "{text}");
+    }
+}

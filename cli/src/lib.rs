@@ -111,8 +111,9 @@ fn worker_threads(command: &args::Command) -> usize {
     }
 }
 
-/// Prints a clap error. `--help` and `--version` exit successfully; everything else is a usage error.
-fn report_usage(error: &clap::Error) -> ExitCode {
+/// Prints a clap error without secrets. `--help` and `--version` exit successfully; everything else is a usage error.
+#[must_use]
+pub fn report_usage(error: &clap::Error) -> ExitCode {
     let text = error.to_string();
     if error.use_stderr() && wire::redaction::redact(&text) != text {
         stderr_messages::note(text.trim_end());
@@ -126,6 +127,12 @@ fn report_usage(error: &clap::Error) -> ExitCode {
 fn report_failure(failure: &CommandFailure, hint_context: &ErrorHintContext) -> ExitCode {
     if let CommandFailure::Api(error) = failure {
         stderr_messages::print_error(error, hint_context.command_for(error));
+        // With TLS 1.3, the rejection arrives only after the client has finished its handshake.
+        if error.message.contains("lost the connection") && std::env::var_os("ALTAIR_CERT").is_some() {
+            stderr_messages::note(
+                "the broker may have rejected the certificate in ALTAIR_CERT; its log and `explain` have the reason",
+            );
+        }
     }
     ExitCode::from(failure.exit_code())
 }

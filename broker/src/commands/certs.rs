@@ -150,9 +150,9 @@ fn create_user_cert(out: &Path, name: &str) -> Result<String> {
     let ca = if has_clients_ca(out) { CLIENTS_CA } else { CLUSTER_CA };
     issue_certificate(out, ca, name, params)?;
     let dir = out.display();
+    let trust = if out.join("ca.crt").exists() { format!(" ALTAIR_CA={dir}/ca.crt") } else { String::new() };
     Ok(format!(
-        "to authenticate as {name}, set ALTAIR_CERT={dir}/{name}.crt ALTAIR_KEY={dir}/{name}.key \
-             ALTAIR_CA={dir}/ca.crt"
+        "signed with {dir}/{ca}.key\nto authenticate as {name}, set ALTAIR_CERT={dir}/{name}.crt ALTAIR_KEY={dir}/{name}.key{trust}"
     ))
 }
 

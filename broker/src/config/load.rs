@@ -84,6 +84,7 @@ pub fn load(args: &ConfigLoadInputs) -> Result<LoadedConfig, ConfigError> {
     warnings.extend(validate::warnings(&config));
     let setting = |ConfigKeyInfo { path, value, .. }| {
         let value = if value.contains("://") { crate::http_client::redact(&value) } else { value };
+        let value = wire::redaction::redact(value).into_owned();
         SettingWithOrigin { path, value, origin: origin(path) }
     };
     let settings = config.keys().into_iter().map(setting).collect();

@@ -458,7 +458,12 @@ async fn delayed_record_is_listed_among_many_of_another_topic() {
     let start = Instant::now();
     let query =
         |topic: &str, limit| ListScheduledRecordsQuery { topic: topic.into(), limit, after: String::new() };
-    let page = api.queues.list_scheduled(&context(), query("one", 0)).await.unwrap();
+    let mut page = api.queues.list_scheduled(&context(), query("one", 0)).await.unwrap();
+    // A search that takes long returns a cursor.
+    while page.records.is_empty() && !page.next.is_empty() {
+        let rest = ListScheduledRecordsQuery { after: page.next, ..query("one", 0) };
+        page = api.queues.list_scheduled(&context(), rest).await.unwrap();
+    }
     assert_eq!(page.records.iter().map(|record| &record.id).collect::<Vec<_>>(), [&ids[0]]);
     assert_eq!((page.waiting, page.next.as_str()), (20_001, ""), "after {:?}", start.elapsed());
     let mut first = api.queues.list_scheduled(&context(), query("", 3)).await.unwrap();

@@ -88,7 +88,7 @@ async fn copy_and_replace_credentials(address: fn(&TestBroker) -> String) {
     target.check(&format!("{create} {}", other_ca.login_flags("first", 400)), 2, "UnknownCA");
     let output = target.check(&format!("{create} {} -v", ca.login_flags("first", 29)), 0, "in 29 days");
     assert!(!format!("{output} {:?}", stored()).contains("PRIVATE KEY"));
-    poll_until(health, |text| text.contains("in 29 days")).await;
+    poll_until(health, |text| text.contains("certificate-expired")).await;
     poll_until(async || target.run("mirror status m"), |text| text.contains(" mirroring ")).await;
     produce_and_wait("tea").await;
 
@@ -98,7 +98,7 @@ async fn copy_and_replace_credentials(address: fn(&TestBroker) -> String) {
     target.run(&format!("mirror update m {trust}"));
     assert_eq!(stored(), before);
     target.run(&format!("mirror update m {}", ca.login_flags("second", 30)));
-    poll_until(health, |text| !text.contains("client certificate")).await;
+    poll_until(health, |text| !text.contains("certificate-expired")).await;
     set_access(&source, "first", false).await;
     produce_and_wait("coffee").await;
 

@@ -45,7 +45,7 @@ fn reported_findings(health: &serde_json::Value) -> Vec<Finding> {
         .collect();
     if health["components"]["certificate"]["details"]["overprivileged_clients"].as_u64() > Some(0) {
         let message =
-            "a client uses a certificate that could also join as a broker; altair-cli explain names it";
+            "a client uses a certificate that could also join as a broker; `altair-cli explain` names it";
         findings.push(warning(message, CLIENTS_CA_ADVICE));
     }
     findings

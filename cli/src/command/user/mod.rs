@@ -133,10 +133,20 @@ async fn delete(context: &CommandContext, names: &[String], yes: bool) -> Result
     let question = format!("delete {}, revoke their API tokens and end their sessions", names.join(", "));
     stderr_messages::confirm(&question, yes, "")?;
     let security = context.client()?.security();
+    let denials_of = async |name: &str| {
+        let mut acls = security.list_rules(pb::ListRulesRequest {}).await.ok()?.rules;
+        acls.retain(|acl| acl.deny && acl.who == name);
+        Some(acls)
+    };
     let delete = async |name: &str| {
+        let rules = denials_of(name).await.unwrap_or_default();
         let request = pb::DeleteUserRequest { name: name.to_owned() };
         let request = context.log_request("Security/DeleteUser", request);
         with_revocation_warning(context, security.delete_user(request)).await?;
+        // Older brokers delete these with the user, although they may block a certificate.
+        if !rules.is_empty() && denials_of(name).await.is_some_and(|kept| kept.is_empty()) {
+            security.change_rules(pb::ChangeRulesRequest { rules, remove: false }).await?;
+        }
         stderr_messages::warn(&remaining_access(context, name).await);
         let json = json!({ "name": name, "deleted": true });
         Ok(Row::from_json_with_cells(&USERS, json, [("PASSWORD", "deleted".to_owned())]))
