@@ -49,12 +49,18 @@ class RunningCell(Cell):
             cluster.gateway = max(BROKERS)
             eventually(cluster.require_health)
             assert not (findings := scrub(cluster)), f"false alarm: {findings}"
-            if not self.apply_damage(cluster):
+            if not (paths := self.apply_damage(cluster)):
                 return "not applicable"
             damaged_files = self.read_files(cluster)
             for write in workload.writes(cluster, "damaged"):
                 eventually(write)
-            outcome = self.judge(cluster, scrub(cluster), damaged_files)
+            findings = scrub(cluster)
+            # A checkpoint can release the oldest WAL file before the scrub reaches it.
+            is_released = self.damage != "delete" and not any(path.exists() for path in paths)
+            if self.kind == "wal/N.wal@oldest" and is_released and not findings:
+                outcome = "released by the broker"
+            else:
+                outcome = self.judge(cluster, findings, damaged_files)
 
             # A start reads files that a running broker does not need, and is the remedy for `needs_restart`.
             assert victim in cluster.running(), "the damage has stopped the broker"
@@ -67,9 +73,9 @@ class RunningCell(Cell):
             assert not (findings := scrub(cluster)), f"damage remains: {findings}"
             return outcome
 
-    def apply_damage(self, cluster: IsolatedCluster) -> bool:
-        """Damage the current files of the kind. Return whether there are any."""
-        victim, is_applied = self.fixture.victim, False
+    def apply_damage(self, cluster: IsolatedCluster) -> list[Path]:
+        """Damage the current files of the kind, and return their paths."""
+        victim, paths = self.fixture.victim, []
         earlier = sorted(self.fixture.directory.parent.glob("copy-*"), reverse=True)
         with tempfile.TemporaryDirectory() as current:
             cluster.save(Path(current))
@@ -80,8 +86,8 @@ class RunningCell(Cell):
                     with suppress(FileNotFoundError):
                         if self.damage in target.damages:
                             target.apply(self.damage, cluster.directory / str(victim))
-                            is_applied = True
-        return is_applied
+                            paths.append(cluster.directory / str(victim) / target.path)
+        return paths
 
     def read_files(self, cluster: IsolatedCluster) -> dict[Path, tuple[int, bytes]]:
         """Return the content of all files of a kind that the broker rewrites."""

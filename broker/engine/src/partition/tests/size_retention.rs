@@ -6,12 +6,12 @@ use super::*;
 use crate::metadata::feature_level::RETENTION_SIZE_ROLLS;
 use crate::partition::storage::retention::enforce_retention;
 
-/// Writes four records, each of which has a little more than half of the retention size.
+/// Writes 32 records, of which 15 fit into the retention size.
 async fn write_records(broker: &TestBroker) {
     wait_until("the partition has a leader", || broker.is_leader()).await;
-    for _ in 0..4 {
+    for _ in 0..32 {
         let mut builder = RecordBatchBuilder::new(Compression::None);
-        builder.push(1_000, None, Some(vec![7; 512 << 10].as_slice()), &[]);
+        builder.push(1_000, None, Some(vec![7; 64 << 10].as_slice()), &[]);
         let bytes = builder.build().unwrap();
         let batch = (BatchHeader::parse(&bytes).unwrap(), bytes);
         produce(&broker.replica().unwrap(), batch, Acks::All).await.unwrap();
@@ -47,6 +47,6 @@ async fn finalizing_makes_an_open_partition_follow_its_retention_size() {
         .await;
     write_records(&broker).await;
     enforce_retention(&replica).await;
-    wait_until("two records remain", || replica.log_start() == Offset(6)).await;
+    wait_until("two segments remain", || replica.log_start() == Offset(47)).await;
     broker.stop().await;
 }
