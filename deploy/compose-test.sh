@@ -13,8 +13,8 @@ target=${CARGO_TARGET_DIR:-target}
 cli=${ALTAIR_CLI:-$target/release/altair-cli}
 records=${RECORDS:-3000} mode=${1:-plain}
 if [ "$mode" != plain ] && [ "$mode" != secured ]; then echo "usage: compose-test.sh [secured]" >&2 && exit 2; fi
-if docker compose version >/dev/null 2>&1; then compose=(docker compose); else compose=(docker-compose); fi
-compose+=(-p "altair-test-$$")
+if docker compose version >/dev/null 2>&1; then docker_compose=(docker compose); else docker_compose=(docker-compose); fi
+compose=("${docker_compose[@]}" -p "altair-test-$$")
 temp_dir=$(mktemp -d)
 export ALTAIR_ADDR=127.0.0.1:7400,127.0.0.1:7401,127.0.0.1:7402
 
@@ -56,6 +56,10 @@ if [ "$mode" = secured ]; then
   ALTAIR_DISK_KEYS=$(docker run --rm --network none "${ALTAIR_IMAGE:-altair:dev}" encryption create-key)
   export ALTAIR_DISK_KEYS ALTAIR_ADMIN_PASSWORD=only-for-this-test
 fi
+# Docker restarts the brokers of a run that was killed, and they would keep the ports.
+for project in $(docker ps --all --filter name=^altair-test- --format '{{.Label "com.docker.compose.project"}}' | sort -u); do
+  "${docker_compose[@]}" -p "$project" down -v --remove-orphans --timeout 0
+done
 "${compose[@]}" up -d
 wait_for 60 "three healthy brokers" all_brokers_healthy
 if [ "$mode" = secured ]; then

@@ -70,7 +70,8 @@ class RunningCell(Cell):
             check_recovery(cluster, workload, victim)
             assert victim in cluster.running(), "the broker does not start after the scrub"
             assert not has_logged_damage(cluster, victim), "the start has found damage that the scrub left"
-            assert not (findings := scrub(cluster)), f"damage remains: {findings}"
+            findings = scrub(cluster)
+            assert not findings, f"damage remains: {findings}"
             return outcome
 
     def apply_damage(self, cluster: IsolatedCluster) -> list[Path]:
