@@ -4,6 +4,8 @@
 pub mod api_error;
 #[cfg(feature = "grpc")]
 pub mod codec;
+#[doc(hidden)]
+pub mod delivery_rate;
 pub mod error_code;
 #[cfg(feature = "grpc")]
 mod grpc_error;

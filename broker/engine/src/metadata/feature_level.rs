@@ -203,6 +203,12 @@ features! {
     RETENTION_SIZE_ROLLS = 16, "partitions stay close to their retention size, so records beyond it are deleted sooner";
     /// Adds [`crate::queue::QueueSettings::set_by`], [`super::cron::CronCommand::PutWithUser`] and a snapshot section.
     SET_BY = 16, "queues, subscriptions and cron schedules show who set their topics or destination";
+    /// The queue setting `rate`, and the broker that hands out the permits of a rate limit.
+    QUEUE_RATES = 16, "a rate limit for any queue, which webhooks also reach with a single key";
+    /// The webhook setting `log_topic`.
+    DELIVERY_LOG = 16, "a log of each webhook's delivery attempts in a topic";
+    /// Copies of records that only one queue receives, and the requests that retry or cancel a job.
+    JOB_ACTIONS = 16, "retrying and cancelling single jobs, and redriving dead letters to one queue";
 }
 
 /// The released builds, each with the highest level that it supports. Every release adds an entry. All of them

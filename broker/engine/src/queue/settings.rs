@@ -9,6 +9,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
+use wire::delivery_rate::DeliveryRate;
 use wire::ids::{GroupId, TopicId, TopicIdPartition};
 
 use crate::group::Subscription;
@@ -202,9 +203,22 @@ pub struct QueueSettings {
     /// `SET_BY`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub set_by: Option<String>,
+    /// Cluster-wide limit on deliveries, or on the requests of a subscription. Excludes [`PushSettings::rate`].
+    /// Requires the feature level `QUEUE_RATES`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rate: Option<DeliveryRate>,
+    /// The topic to which a webhook subscription writes its attempts. Requires the feature level `DELIVERY_LOG`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub log_topic: Option<String>,
 }
 
 impl QueueSettings {
+    /// The rate limit, from either of its two settings.
+    #[must_use]
+    pub fn rate_limit(&self) -> Option<DeliveryRate> {
+        self.rate.or_else(|| DeliveryRate::per_second(self.push.as_ref()?.rate))
+    }
+
     /// True if workers need permission to read the queue's topics, because no operator chose them.
     #[must_use]
     pub fn requires_topic_read(&self) -> bool {
@@ -278,6 +292,8 @@ impl Default for QueueSettings {
             origin: QueueOrigin::default(),
             inherits_topic_read: false,
             set_by: None,
+            rate: None,
+            log_topic: None,
         }
     }
 }
@@ -445,6 +461,9 @@ mod tests {
         assert!(json.ends_with(r#""push":null,"inherits_topic_read":true}"#), "{json}");
         let named = QueueSettings { set_by: Some("ann".into()), ..QueueSettings::default() };
         assert!(serde_json::to_string(&named).unwrap().ends_with(r#""push":null,"set_by":"ann"}"#));
+        let (rate, log_topic) = (DeliveryRate::parse("5/m").unwrap(), Some("log".into()));
+        let json = serde_json::to_string(&QueueSettings { rate, log_topic, ..QueueSettings::default() }).unwrap();
+        assert!(json.ends_with(r#""rate":{"count":5,"period_s":60},"log_topic":"log"}"#), "{json}");
     }
 
     #[test]
