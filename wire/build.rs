@@ -25,10 +25,9 @@ const PUBLIC_PROTOS: &[&str] = &[
 ];
 /// The files of the inter-broker schema, which gRPC reflection never exposes.
 const INTERNAL_PROTOS: [&str; 1] = ["altair/internal/v1/query.proto"];
-/// The messages that can gain fields, because Rust programs cannot build them with struct literals. Add every new
-/// message before it is released.
-const NON_EXHAUSTIVE_MESSAGES: &[&str] =
-    &["ListResourceDetailsRequest", "ListResourceDetailsResponse", "ResourceDetails"];
+/// The frozen list of messages that Rust programs can build with struct literals, one per line. Every other public
+/// message is `#[non_exhaustive]`, so that it can gain fields.
+const EXHAUSTIVE_MESSAGES: &str = include_str!("exhaustive-messages.txt");
 
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo:rerun-if-changed=build.rs");
@@ -87,8 +86,12 @@ fn share_unary_code(generated: &str) -> String {
 
 fn generate(files: prost_types::FileDescriptorSet, out: &Path) -> Result<(), Box<dyn Error>> {
     let mut builder = tonic_prost_build::configure();
-    for message in NON_EXHAUSTIVE_MESSAGES {
-        builder = builder.message_attribute(format!(".altair.v1.{message}"), "#[non_exhaustive]");
+    let public_files = files.file.iter().filter(|file| file.package() == "altair.v1");
+    for message in public_files.flat_map(|file| &file.message_type) {
+        let name = message.name();
+        if !EXHAUSTIVE_MESSAGES.lines().any(|line| line == name) {
+            builder = builder.message_attribute(format!(".altair.v1.{name}"), "#[non_exhaustive]");
+        }
     }
     builder
         // Use `Bytes` so that record batches are zero-copy slices of the received message.

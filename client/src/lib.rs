@@ -68,8 +68,8 @@ use crate::shared_client_state::ClientCore;
 use crate::time::ms;
 
 pub use crate::admin::{
-    Admin, GroupAdmin, MirrorAdmin, NewQueue, NewTopic, QueueAdmin, SchemaRegistry, SecurityAdmin,
-    TopicChange, TransactionAdmin,
+    Admin, GroupAdmin, MirrorAdmin, NewQueue, NewQueueWithOptions, NewTopic, QueueAdmin, SchemaRegistry,
+    SecurityAdmin, TopicChange, TransactionAdmin,
 };
 pub use crate::auth::Login;
 pub use crate::config::{

@@ -66,18 +66,24 @@ calls! {
         let request = RecoverPartitionRequest { topic_partition: of, accepts_loss, dry_run, if_needed, gap: None };
         partition_recovery::recovery_response(api.recover_partition(&context, request).await?)
     }
-    recover_partition_with_gap(pb::RecoverPartitionWithGapRequest { request, gap })
+    recover_partition_with_gap(pb::RecoverPartitionWithGapRequest { request, gap, .. })
         -> pb::RecoverPartitionWithGapResponse within QUERY_TIMEOUT {
         let pb::RecoverPartitionRequest { topic, partition, accepts_loss, dry_run, if_needed } = request.unwrap_or_default();
         let of = topic_partition(topic, partition);
         let request = RecoverPartitionRequest { topic_partition: of, accepts_loss, dry_run, if_needed, gap };
         let outcome = api.recover_partition(&context, request).await?;
         let gap = outcome.as_ref().map_or(0, |outcome| outcome.gap);
-        pb::RecoverPartitionWithGapResponse { response: Some(partition_recovery::recovery_response(outcome)), gap }
+        let mut recovered = pb::RecoverPartitionWithGapResponse::default();
+        recovered.response = Some(partition_recovery::recovery_response(outcome));
+        recovered.gap = gap;
+        recovered
     }
-    skip_offsets(pb::SkipOffsetsRequest { topic, partition, gap }) -> pb::SkipOffsetsResponse within QUERY_TIMEOUT {
+    skip_offsets(pb::SkipOffsetsRequest { topic, partition, gap, .. }) -> pb::SkipOffsetsResponse within QUERY_TIMEOUT {
         let skipped = api.skip_offsets(&context, topic_partition(topic, partition), gap).await?;
-        pb::SkipOffsetsResponse { start_offset: skipped.start.0, next_offset: skipped.end.0 }
+        let mut response = pb::SkipOffsetsResponse::default();
+        response.start_offset = skipped.start.0;
+        response.next_offset = skipped.end.0;
+        response
     }
     recover_cluster(pb::RecoverClusterRequest { gone, accepts_loss, dry_run })
         -> pb::RecoverClusterResponse within QUERY_TIMEOUT {

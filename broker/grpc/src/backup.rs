@@ -41,11 +41,17 @@ calls! {
         let snapshot = api.backup.snapshot_transactions(&context, topics).await?;
         run_blocking_in_place(|| snapshot_to_proto(snapshot))
     }
-    find_hidden_resources(pb::FindHiddenResourcesRequest { topics, excluded_groups })
+    find_hidden_resources(pb::FindHiddenResourcesRequest { topics, excluded_groups, .. })
         -> pb::FindHiddenResourcesResponse within DEFAULT_METADATA_TIMEOUT {
         let HiddenResources { topics, groups, queues, subjects, crons } =
             api.backup.find_hidden_resources(&context, topics, excluded_groups.into_iter().collect()).await?;
-        pb::FindHiddenResourcesResponse { topics, groups, queues, subjects, crons }
+        let mut response = pb::FindHiddenResourcesResponse::default();
+        response.topics = topics;
+        response.groups = groups;
+        response.queues = queues;
+        response.subjects = subjects;
+        response.crons = crons;
+        response
     }
     read_partition(pb::ReadPartitionRequest { topic, partition, offset, max_bytes })
         -> pb::ReadPartitionResponse within READ_TIMEOUT {

@@ -31,7 +31,7 @@ calls! {
     update_mirror(pb::UpdateMirrorRequest as request) -> pb::Mirror within SOURCE_TIMEOUT {
         mirror_to_proto(api.mirrors.update_mirror(&context, update_from_proto(request, None)?).await?)
     }
-    create_mirror_with_certificate(pb::CreateMirrorWithCertificateRequest { mirror, certificate, preview })
+    create_mirror_with_certificate(pb::CreateMirrorWithCertificateRequest { mirror, certificate, preview, .. })
         -> pb::Mirror within SOURCE_TIMEOUT {
         let request = creation_from_proto(mirror.unwrap_or_default(), certificate)?;
         mirror_to_proto(match preview {
@@ -39,7 +39,7 @@ calls! {
             false => api.mirrors.create_mirror(&context, request).await?,
         })
     }
-    update_mirror_credentials(pb::UpdateMirrorCredentialsRequest { update, certificate, clear_credentials })
+    update_mirror_credentials(pb::UpdateMirrorCredentialsRequest { update, certificate, clear_credentials, .. })
         -> pb::Mirror within SOURCE_TIMEOUT {
         let update = update_from_proto(update.unwrap_or_default(), certificate)?;
         let update = api::UpdateMirrorRequest { clear_credentials, ..update };
@@ -126,7 +126,7 @@ fn security_from_proto(
     certificate: Option<pb::SourceCertificate>,
 ) -> SourceSecurity {
     let pb::SourceSecurity { user, password, token, mechanism, tls, ca } = security.unwrap_or_default();
-    let (cert, key) = certificate.map(|pb::SourceCertificate { cert, key }| (cert, key)).unzip();
+    let (cert, key) = certificate.map(|pb::SourceCertificate { cert, key, .. }| (cert, key)).unzip();
     SourceSecurity { user, password, token, mechanism, tls, ca, cert, key }
 }
 

@@ -40,7 +40,7 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for an endpoint test. It covers the longest configurable endpoint timeout and is below the
 /// frontend's limit for all RPCs.
 const ENDPOINT_TEST_TIMEOUT: Duration = Duration::from_secs(140);
-/// Timeout for redriving dead letters to their original topics.
+/// Timeout for redriving dead letters or redelivering finished jobs.
 const REDRIVE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The response stream of `ReceiveStream`.
@@ -49,6 +49,19 @@ type ReceiveResponseStream = Pin<Box<dyn Stream<Item = Result<pb::ReceiveRespons
 calls! {
     Queues, |api, context|
 
+    put_queue(pb::PutQueueRequest as request) -> pb::QueueDetails within DEFAULT_METADATA_TIMEOUT {
+        let (exists, paused) = (request.exists, request.paused);
+        let request = queues::put_request_with_options(request)?;
+        let change = match (exists, paused) {
+            (true, _) => api.queues.update_queue(&context, request),
+            (false, true) => api.queues.create_paused_queue(&context, request),
+            (false, false) => api.queues.create_queue(&context, request),
+        };
+        queues::details_to_proto(change.await?)
+    }
+    get_queue(pb::GetQueueRequest { name, .. }) -> pb::QueueDetails within LEADER_TIMEOUT {
+        queues::details_to_proto(api.queues.describe_queue(&context, name).await?)
+    }
     create_queue(pb::CreateQueueRequest { name, settings, dry_run })
         -> pb::QueueDescription within DEFAULT_METADATA_TIMEOUT {
         queues::description_to_proto(api.queues.create_queue(&context, queues::put_request(name, settings, dry_run)).await?)
@@ -69,12 +82,16 @@ calls! {
         queues::description_to_proto(api.queues.describe_queue(&context, name).await?)
     }
     list_resource_details(pb::ListResourceDetailsRequest { .. }) -> pb::ListResourceDetailsResponse within LEADER_TIMEOUT {
-        let api::ResourceUsers { queues, crons } = api.access.list_resource_details(&context)?;
+        let api::ResourceUsers { queues, crons, queues_with_options } = api.access.list_resource_details(&context)?;
         let mut response = pb::ListResourceDetailsResponse::default();
         for (details, users) in [(&mut response.queues, queues), (&mut response.crons, crons)] {
             for (name, user) in users {
                 details.entry(name).or_default().set_by = Some(user);
             }
+        }
+        for queue in queues_with_options {
+            let details = response.queues.entry(queue.name.0.clone()).or_default();
+            details.options = Some(queues::options_to_proto(&queue.settings));
         }
         response
     }
@@ -87,6 +104,15 @@ calls! {
         let page = api.queues.list_queue_jobs(&context, api::ListQueueJobsRequest { queue, state, limit, after }).await?;
         let jobs = page.jobs.into_iter().map(Into::into).collect();
         pb::ListQueueJobsResponse { jobs, next: page.next, unavailable_partitions: page.unavailable_partitions }
+    }
+    retry_jobs(pb::RetryJobsRequest { queue, positions, unfinished_only, .. })
+        -> pb::JobActionResponse within REDRIVE_TIMEOUT {
+        let request = api::RetryJobsRequest { queue, positions, unfinished_only };
+        queues::job_action_response(api.queues.retry_jobs(&context, request).await?)
+    }
+    cancel_jobs(pb::CancelJobsRequest { queue, positions, .. }) -> pb::JobActionResponse within LEADER_TIMEOUT {
+        let request = api::CancelJobsRequest { queue, positions };
+        queues::job_action_response(api.queues.cancel_jobs(&context, request).await?)
     }
     pause_queue(pb::PauseQueueRequest { name, paused }) -> pb::QueueDescription within DEFAULT_METADATA_TIMEOUT {
         queues::description_to_proto(api.queues.pause_queue(&context, PauseQueueRequest { name, paused }).await?)
@@ -104,12 +130,29 @@ calls! {
     }
     list_dead_letters(pb::ListDeadLettersRequest as request)
         -> pb::ListDeadLettersResponse within LEADER_TIMEOUT {
-        queues::dead_letters_response(api.queues.dead_letters(&context, queues::dead_letter_query(request)).await?)
+        let query = queues::dead_letter_query(request, String::new());
+        queues::dead_letters_response(api.queues.dead_letters(&context, query).await?)
+    }
+    find_dead_letters(pb::FindDeadLettersRequest { selection, queue, .. })
+        -> pb::FindDeadLettersResponse within LEADER_TIMEOUT {
+        let query = queues::dead_letter_query(selection.unwrap_or_default(), queue);
+        let page = api.queues.dead_letters(&context, query).await?;
+        let mut response = pb::FindDeadLettersResponse::default();
+        response.page = Some(queues::dead_letters_response(page));
+        response
     }
     settle_dead_letters(pb::SettleDeadLettersRequest as request)
         -> pb::SettleDeadLettersResponse within REDRIVE_TIMEOUT {
-        let letters = api.queues.settle_dead_letters(&context, queues::settle_dead_letters_request(request)).await?;
-        pb::SettleDeadLettersResponse { letters }
+        let request = queues::settle_dead_letters_request(request, String::new());
+        pb::SettleDeadLettersResponse { letters: api.queues.settle_dead_letters(&context, request).await?.letters }
+    }
+    resolve_dead_letters(pb::ResolveDeadLettersRequest { selection, queue, .. })
+        -> pb::ResolveDeadLettersResponse within REDRIVE_TIMEOUT {
+        let request = queues::settle_dead_letters_request(selection.unwrap_or_default(), queue);
+        let settled = api.queues.settle_dead_letters(&context, request).await?;
+        let mut response = pb::ResolveDeadLettersResponse::default();
+        (response.letters, response.warnings) = (settled.letters, settled.warnings);
+        response
     }
     list_scheduled(pb::ListScheduledRequest { topic, limit, after })
         -> pb::ListScheduledResponse within LEADER_TIMEOUT {

@@ -54,7 +54,7 @@ calls! {
         let rule = decision.rule.map(|rule| acl_to_proto(api::acl_id(&rule), (*rule).clone()));
         pb::CheckRightResponse { allowed: decision.allowed, rule, unknown_user: !is_known }
     }
-    list_remaining_access(pb::ListRemainingAccessRequest { user, removed })
+    list_remaining_access(pb::ListRemainingAccessRequest { user, removed, .. })
         -> pb::ListRemainingAccessResponse within DEFAULT_METADATA_TIMEOUT {
         let removed = removed.into_iter().map(acl_from_proto).collect::<Result<Vec<_>, ApiError>>()?;
         let warnings = if removed.is_empty() {
@@ -62,7 +62,9 @@ calls! {
         } else {
             Vec::from_iter(api.access.list_remaining_grants(&context, &removed)?)
         };
-        pb::ListRemainingAccessResponse { warnings }
+        let mut response = pb::ListRemainingAccessResponse::default();
+        response.warnings = warnings;
+        response
     }
     create_key(pb::CreateKeyRequest { user, lasts_ms, note })
         -> pb::CreateKeyResponse within DEFAULT_METADATA_TIMEOUT {

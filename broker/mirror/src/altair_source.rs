@@ -208,8 +208,9 @@ impl Source for AltairSource {
         with_schemas: bool,
     ) -> SourceResult<'a, ()> {
         Box::pin(async move {
-            let excluded_groups = excluded_groups.iter().cloned().collect();
-            let request = pb::FindHiddenResourcesRequest { topics: self.patterns.clone(), excluded_groups };
+            let mut request = pb::FindHiddenResourcesRequest::default();
+            request.topics = self.patterns.clone();
+            request.excluded_groups = excluded_groups.iter().cloned().collect();
             let hidden =
                 self.client.security().find_hidden_resources(request).await.map_err(ClientError::into_api)?;
             let kinds = [

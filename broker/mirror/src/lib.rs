@@ -22,6 +22,7 @@ mod fetcher;
 mod group_offsets;
 mod metrics;
 mod progress;
+mod queue_options;
 mod queues;
 mod schema_conflicts;
 mod schemas;

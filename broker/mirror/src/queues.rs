@@ -21,6 +21,7 @@ use wire::topic_pattern::TopicPattern;
 use crate::context::{
     MirrorContext, PartitionStates, call_source, group_error, local_deadline, not_ready, run_all,
 };
+use crate::queue_options;
 
 /// The settings that were last copied, by queue.
 pub(crate) type CopiedSettings = BTreeMap<String, Option<pb::QueueSettings>>;
@@ -68,22 +69,28 @@ pub(crate) async fn sync(
         context.apply(MirrorChange::SetQueues(owned)).await?;
     }
     let mut details = BTreeMap::new();
-    if !queues.is_empty() && image.feature_level >= feature_level::SET_BY {
+    if !queues.is_empty() {
         details = call_source(admin.resource_details().map_err(ClientError::into_api)).await?.queues;
     }
     let mut requests = Vec::new();
     for (queue, copied) in queues.iter().zip(copied.values_mut()) {
-        let set_by = details.remove(&queue.name).and_then(|details| details.set_by);
+        let details: pb::ResourceDetails = details.remove(&queue.name).unwrap_or_default();
+        let set_by = details.set_by.filter(|_| image.feature_level >= feature_level::SET_BY);
+        let mut options = details.options.unwrap_or_default();
+        let has_topic = |topic: &str| image.topic(topic).is_some();
+        let options_result = queue_options::remove_unavailable(&mut options, image.feature_level, has_topic);
         // Below the feature level, the queue is still copied. It gains the requirement once the level is raised.
         let requires_topic_read = requiring_topic_read.contains(&queue.name)
             && image.feature_level >= feature_level::INHERITED_TOPIC_READ;
         requests.push(async move {
             let copy = async {
                 check_url_is_complete(queue)?;
-                copy_settings(context, queue, requires_topic_read, set_by, copied).await?;
+                copy_settings(context, queue, requires_topic_read, set_by, &options, copied).await?;
                 copy_progress(context, client, queue, states).await
             };
-            copy.await.map_err(|error| group_error(&format!("queue {:?}", queue.name), error))
+            copy.await
+                .and(options_result)
+                .map_err(|error| group_error(&format!("queue {:?}", queue.name), error))
         });
     }
     run_all(requests).await.and(conflict)
@@ -124,15 +131,24 @@ async fn copy_settings(
     queue: &pb::QueueDescription,
     requires_topic_read: bool,
     set_by: Option<String>,
+    options: &pb::QueueOptions,
     copied: &mut Option<pb::QueueSettings>,
 ) -> Result<(), ApiError> {
     let local = context.image().queues.get(&GroupId(queue.name.clone())).cloned();
     let source = QueueSettingsUpdate::from(queue.settings.clone().unwrap_or_default());
-    // The source does not reveal header values.
-    let push = source.push.map(|push| PushSettingsUpdate { headers: None, ..push });
+    let push = source.push.map(|push| PushSettingsUpdate {
+        // The source does not reveal header values.
+        headers: None,
+        // The options were read later, and a queue has only one rate.
+        rate: push.rate.filter(|_| options.rate.is_none()),
+        ..push
+    });
     let update = QueueSettingsUpdate {
         start: None,
         push,
+        // An empty text removes the option from the copy.
+        rate: Some(options.rate.clone().unwrap_or_default()),
+        log_topic: Some(options.log_topic.clone().unwrap_or_default()),
         requires_topic_read,
         source_set_by: set_by.clone(),
         ..source
@@ -149,6 +165,7 @@ async fn copy_settings(
         }
         Some(local)
             if *copied == queue.settings
+                && queue_options::are_applied(options, &local.settings)
                 && (set_by.is_none() || set_by == local.settings.set_by)
                 && (local.settings.requires_topic_read() || !requires_topic_read) => {}
         Some(_) => drop(context.api.queues.update_queue(&context.local_request()?, request).await?),

@@ -70,6 +70,7 @@ pub(crate) async fn fetch_queues(
     let admin = client.queues();
     let listed = admin.export().await.map_err(ClientError::into_api)?;
     let requiring_topic_read = BTreeSet::from_iter(listed.requiring_topic_read);
+    let mut details = admin.resource_details().await.map_err(ClientError::into_api)?.queues;
     let mut backups = Vec::new();
     for queue in listed.queues.into_iter().filter(|queue| !queue.name.starts_with(INTERNAL_PREFIX)) {
         let settings = queue.settings.unwrap_or_default();
@@ -84,11 +85,12 @@ pub(crate) async fn fetch_queues(
         };
         let progress =
             progress.partitions.into_iter().filter(|partition| topics.contains(partition.topic.as_str()));
+        let options = details.remove(&queue.name).and_then(|details| details.options).unwrap_or_default();
         backups.push(QueueBackup {
             requires_topic_read: requiring_topic_read.contains(&queue.name),
             name: queue.name,
             paused: !queue.paused.is_empty(),
-            settings: settings_from_proto(settings),
+            settings: settings_from_proto(settings, options),
             progress: progress.map(progress_from_proto).collect(),
         });
     }
@@ -114,7 +116,7 @@ fn progress_from_proto(progress: pb::PartitionProgress) -> QueueProgressBackup {
     }
 }
 
-fn settings_from_proto(settings: pb::QueueSettings) -> QueueSettingsBackup {
+fn settings_from_proto(settings: pb::QueueSettings, options: pb::QueueOptions) -> QueueSettingsBackup {
     let pb::QueueSettings {
         topics,
         mode,
@@ -128,6 +130,9 @@ fn settings_from_proto(settings: pb::QueueSettings) -> QueueSettingsBackup {
         filter,
         push,
     } = settings;
+    // The options were read later, and a queue has only one rate.
+    let push =
+        push.map(|push| pb::PushSettings { rate: push.rate.filter(|_| options.rate.is_none()), ..push });
     QueueSettingsBackup {
         topics,
         mode,
@@ -139,6 +144,8 @@ fn settings_from_proto(settings: pb::QueueSettings) -> QueueSettingsBackup {
         dead_letters,
         filter,
         push: push.map(webhook_from_proto),
+        rate: options.rate,
+        log_topic: options.log_topic,
     }
 }
 
@@ -181,6 +188,8 @@ pub(crate) fn settings_to_proto(backup: &QueueSettingsBackup) -> pb::QueueSettin
         dead_letters,
         filter,
         push,
+        rate: _,
+        log_topic: _,
     } = backup.clone();
     pb::QueueSettings {
         topics,
@@ -197,6 +206,13 @@ pub(crate) fn settings_to_proto(backup: &QueueSettingsBackup) -> pb::QueueSettin
         filter,
         push: push.map(webhook_to_proto),
     }
+}
+
+/// Returns `None` if the queue has no options.
+pub(crate) fn options_to_proto(backup: &QueueSettingsBackup) -> Option<pb::QueueOptions> {
+    let mut options = pb::QueueOptions::default();
+    (options.rate, options.log_topic) = (backup.rate.clone(), backup.log_topic.clone());
+    (options != pb::QueueOptions::default()).then_some(options)
 }
 
 fn webhook_to_proto(push: WebhookBackup) -> pb::PushSettings {
@@ -244,9 +260,19 @@ mod tests {
             decode: Some(true),
         };
         let settings = pb::QueueSettings { push: Some(push.clone()), ..Default::default() };
-        let backup = settings_from_proto(settings);
+        let backup = settings_from_proto(settings, pb::QueueOptions::default());
         assert_eq!(backup.push.as_ref().unwrap().headers, ["authorization"], "header names are saved");
         let expected = pb::PushSettings { headers: BTreeMap::new(), only_these_headers: false, ..push };
         assert_eq!(settings_to_proto(&backup).push, Some(expected));
+    }
+
+    #[test]
+    fn options_round_trip_and_are_optional_in_a_manifest() {
+        let read = |json: &str| options_to_proto(&serde_json::from_str(json).unwrap());
+        let mut options = pb::QueueOptions::default();
+        (options.rate, options.log_topic) = (Some("5/m".into()), Some("log".into()));
+        let backup = settings_from_proto(pb::QueueSettings::default(), options.clone());
+        assert_eq!(read(&serde_json::to_string(&backup).unwrap()), Some(options));
+        assert_eq!(read(r#"{"topics":["orders"]}"#), None);
     }
 }

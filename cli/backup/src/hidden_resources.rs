@@ -13,7 +13,8 @@ pub(crate) async fn warnings(
     topics: &[String],
     queues: &[QueueBackup],
 ) -> Result<Vec<String>, ApiError> {
-    let request = pb::FindHiddenResourcesRequest { topics: topics.to_vec(), excluded_groups: Vec::new() };
+    let mut request = pb::FindHiddenResourcesRequest::default();
+    request.topics = topics.to_vec();
     let hidden = match client.security().find_hidden_resources(request).await {
         Ok(hidden) => hidden,
         Err(error) if error.code() == ErrorCode::UnsupportedVersion => Default::default(),

@@ -118,7 +118,7 @@ pub struct QueueBackup {
     pub progress: Vec<QueueProgressBackup>,
 }
 
-/// The saved settings of a queue. Mirrors `QueueSettings` in the protocol.
+/// The saved settings of a queue. Mirrors `QueueSettings` and `QueueOptions` in the protocol.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct QueueSettingsBackup {
@@ -142,6 +142,12 @@ pub struct QueueSettingsBackup {
     pub filter: Option<String>,
     /// The webhook that receives the records, if the queue is a subscription.
     pub push: Option<WebhookBackup>,
+    /// Rate limit, such as `100/m`. A subscription's rate per second is in `push` instead.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rate: Option<String>,
+    /// Name of the topic to which a webhook writes its delivery attempts.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub log_topic: Option<String>,
 }
 
 /// The saved settings of a webhook. Secrets are not included.

@@ -115,8 +115,8 @@ pub async fn restore(
         for (topic, is_resumed) in &topics {
             topic.restore_records(*is_resumed).await?;
         }
-        // Restore queues after all topics exist, because a queue's dead-letter topic may be part of the same
-        // restore.
+        // Restore queues after all topics exist, because a queue's dead-letter topic and log topic may be part
+        // of the same restore.
         for ((topic, _), notes) in topics.iter().zip(&mut notes) {
             notes.extend(topic.offset_restorer().restore().await?);
             notes.extend(

@@ -11,7 +11,7 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::pb;
 
-use crate::group_positions::{settings_to_proto, subscribes_to};
+use crate::group_positions::{options_to_proto, settings_to_proto, subscribes_to};
 use crate::manifest_format::{GroupBackup, PartitionBackup, QueueBackup, QueueProgressBackup, RunManifest};
 
 /// Maximum number of settled records above the floor that one request reports.
@@ -63,10 +63,10 @@ impl OffsetRestorer<'_> {
                 continue;
             }
             let is_new = !existing.contains(&queue.name);
-            let mut lost_requirement = false;
+            let mut losses = Vec::new();
             if is_new {
                 match self.create_paused_queue(queue).await {
-                    Ok(kept_requirement) => lost_requirement = !kept_requirement,
+                    Ok(found) => losses = found,
                     Err(error) if !error.retriable() && error.definite() => {
                         notes.push(format!("queue {} was not restored: {error:#}", queue.name));
                         continue;
@@ -100,18 +100,13 @@ impl OffsetRestorer<'_> {
                         queue.name
                     ));
                 }
-                None if lost_requirement => notes.push(format!(
-                    "queue {0} is paused, because this cluster is not fully upgraded and cannot require its \
-                     workers to have permission to read its topics. Check who can read the group, then: \
-                     altair-cli group resume {0}",
-                    queue.name
-                )),
-                None if is_new && !queue.paused => {
+                None if is_new && !queue.paused && losses.is_empty() => {
                     let request = pb::PauseQueueRequest { name: queue.name.clone(), paused: false };
                     self.client.queues().pause_queue(request).await.map_err(ClientError::into_api)?;
                 }
                 _ => {}
             }
+            notes.extend(losses);
         }
         Ok(notes)
     }
@@ -190,21 +185,39 @@ impl OffsetRestorer<'_> {
         Ok(())
     }
 
-    /// Creates a queue in the paused state. Returns false if its workers should need permission to read its
-    /// topics, but the cluster is too old to require that.
-    async fn create_paused_queue(&self, queue: &QueueBackup) -> Result<bool, ApiError> {
-        let settings = Some(settings_to_proto(&queue.settings));
-        let request = pb::CreateQueueRequest { name: queue.name.clone(), settings, dry_run: false };
-        if queue.requires_topic_read {
-            match self.client.queues().create_requiring_topic_read(request.clone()).await {
-                Ok(_) => return Ok(true),
-                Err(error)
-                    if [ErrorCode::NotSupported, ErrorCode::UnsupportedVersion].contains(&error.code()) => {}
-                Err(error) => return Err(error.into_api()),
+    /// Creates a queue in the paused state. Returns notes about the settings that the cluster does not support. If
+    /// there are any, the queue must stay paused.
+    async fn create_paused_queue(&self, queue: &QueueBackup) -> Result<Vec<String>, ApiError> {
+        let (name, mut losses) = (&queue.name, Vec::new());
+        let mut request = pb::PutQueueRequest::default();
+        request.name.clone_from(name);
+        request.settings = Some(settings_to_proto(&queue.settings));
+        request.options = options_to_proto(&queue.settings);
+        (request.paused, request.requires_topic_read) = (true, queue.requires_topic_read);
+        while let Err(error) = self.client.queues().put_queue(request.clone()).await {
+            if ![ErrorCode::NotSupported, ErrorCode::UnsupportedVersion].contains(&error.code()) {
+                return Err(error.into_api());
+            }
+            if let Some(options) = request.options.take() {
+                let rate = options.rate.map(|rate| format!("its rate {rate}"));
+                let log_topic = options.log_topic.map(|topic| format!("its log topic {topic}"));
+                let missing = Vec::from_iter(rate.into_iter().chain(log_topic)).join(" and ");
+                losses.push(format!(
+                    "queue {name} is paused and lacks {missing}, because this cluster is not fully upgraded. \
+                     Finish the upgrade, update the queue, and then resume it"
+                ));
+            } else if !std::mem::take(&mut request.requires_topic_read) {
+                return Err(error.into_api());
+            } else if queue.settings.push.is_none() {
+                losses.push(format!(
+                    "queue {0} is paused, because this cluster is not fully upgraded and cannot require its \
+                     workers to have permission to read its topics. Check who can read the group, then: \
+                     altair-cli group resume {0}",
+                    queue.name
+                ));
             }
         }
-        self.client.queues().create_paused(request).await.map_err(ClientError::into_api)?;
-        Ok(!queue.requires_topic_read)
+        Ok(losses)
     }
 
     async fn set_progress(&self, queue: &str, progress: &QueueProgressBackup) -> Result<(), ApiError> {

@@ -28,15 +28,17 @@ pub(super) async fn with_revocation_warning<T, E>(
 
 /// Returns warnings about the credentials and ACLs that the name `user` still has.
 pub(super) async fn remaining_access(context: &CommandContext, user: &str) -> Vec<String> {
-    request_warnings(context, pb::ListRemainingAccessRequest { user: user.to_owned(), removed: Vec::new() })
-        .await
+    let mut request = pb::ListRemainingAccessRequest::default();
+    request.user = user.to_owned();
+    request_warnings(context, request).await
 }
 
 /// Prints a warning if other ACLs allow some of the same access as the `removed` ones.
 pub(super) async fn warn_about_remaining_grants(context: &CommandContext, mut removed: Vec<pb::Rule>) {
     removed.retain(|rule| !rule.deny);
     if !removed.is_empty() {
-        let request = pb::ListRemainingAccessRequest { user: String::new(), removed };
+        let mut request = pb::ListRemainingAccessRequest::default();
+        request.removed = removed;
         stderr_messages::warn(&request_warnings(context, request).await);
     }
 }

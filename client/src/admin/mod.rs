@@ -30,6 +30,9 @@ mod crons;
 mod groups;
 mod mirrors;
 mod provisioning;
+mod queue_fallbacks;
+mod queue_jobs;
+mod queue_options;
 mod queues;
 mod response_conversion;
 mod rpc_macro;
@@ -49,6 +52,7 @@ pub use self::groups::{
 };
 pub use self::mirrors::MirrorAdmin;
 pub use self::provisioning::ProvisioningAdmin;
+pub use self::queue_options::NewQueueWithOptions;
 pub use self::queues::{NewQueue, QueueAdmin};
 pub use self::schemas::{SchemaRegistry, references_first};
 pub use self::scrubs::ScrubAdmin;

@@ -18,7 +18,7 @@ use crate::time::{ms, to_ms};
 /// 150 s.
 const ENDPOINT_TEST_TIMEOUT: Duration = Duration::from_secs(140);
 /// Extra time allowed for redriving dead letters, in addition to the normal request timeout.
-const REDRIVE_TIMEOUT: Duration = Duration::from_secs(60);
+pub(super) const REDRIVE_TIMEOUT: Duration = Duration::from_secs(60);
 
 calls! {
     /// Manages queues, dead letters and delayed records. Any broker can serve these requests. A request that
@@ -38,7 +38,7 @@ calls! {
     list_queues(ListQueuesRequest) -> ListQueuesResponse, Always;
     /// Describes one queue, including its partitions and the most recent requests to its webhook endpoint.
     describe_queue(DescribeQueueRequest) -> QueueDescription, Always;
-    /// Returns further properties of queues and cron schedules, such as who set their topics or destination.
+    /// Returns further properties of queues and cron schedules, such as the options of queues.
     list_resource_details(ListResourceDetailsRequest) -> ListResourceDetailsResponse, Always;
     /// Lists the Kafka share consumers of a queue. Other workers are not members.
     list_queue_members(ListQueueMembersRequest) -> ListQueueMembersResponse, Always;

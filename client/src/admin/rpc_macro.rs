@@ -18,7 +18,7 @@ macro_rules! calls {
         $(#[$admin_doc])*
         #[derive(Debug, Clone)]
         pub struct $admin {
-            core: std::sync::Arc<crate::shared_client_state::ClientCore>,
+            pub(super) core: std::sync::Arc<crate::shared_client_state::ClientCore>,
         }
 
         /// Raw RPCs, for tools that need every field of the protocol messages.

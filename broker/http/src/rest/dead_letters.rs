@@ -1,6 +1,6 @@
 //! REST operations to list, redrive and drop the records in dead-letter topics.
 
-use api::{DeadLetter, DeadLetterQuery, DeadLetterTopicSummary, RedriveOrDropRequest};
+use api::{DeadLetter, DeadLetterQuery, DeadLetterTopicSummary, RedriveOrDropRequest, RedriveOrDropResponse};
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize};
 use wire::place::time_text;
@@ -19,6 +19,7 @@ const IDS_MAX: usize = 10_000;
 const REASONS: [&str; 3] = ["attempts", "expired", "rejected"];
 
 const LIST_PARAMETERS: &[ParameterSpec] = &[
+    ParameterSpec::text("queue", "Return only the dead letters of this queue or subscription"),
     ParameterSpec::text("reason", "Filter by reason: `attempts`, `expired` or `rejected`"),
     ParameterSpec::text("key", "Return only records with this key"),
     ParameterSpec::text(
@@ -109,6 +110,11 @@ struct DeadLetterSelection {
     #[serde(default, deserialize_with = "ids", skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Vec<String>")]
     ids: Option<Vec<String>>,
+    /// Select only the dead letters of this queue or subscription. Other queues and subscriptions then skip the
+    /// redriven records, and a webhook gets the original `webhook-id`. Without this field, every reader of the
+    /// source topic gets them again.
+    #[schemars(length(min = 1))]
+    queue: Option<String>,
     /// Select by reason: `attempts`, `expired` or `rejected`.
     reason: Option<String>,
     /// Select only records with this key.
@@ -124,11 +130,14 @@ struct DeadLetterSelection {
 document! {
     /// The result of redriving or dropping dead letters.
     #[schemars(rename = "SettledLetters")]
-    struct RedriveOrDropResult from (count, dry_run): (u64, bool) {
+    struct RedriveOrDropResult from (response, dry_run): (RedriveOrDropResponse, bool) {
         /// Number of dead letters that were redriven or dropped, or that would be in a dry run.
-        dead_letters | letters: u64 = count,
+        dead_letters | letters: u64 = response.letters,
         /// True if this was a dry run and nothing was changed.
         dry_run: bool = dry_run,
+        /// Warnings that name the other readers that get the redriven records.
+        #[serde(skip_serializing_if = "Vec::is_empty")]
+        warnings: Vec<String> = response.warnings,
     }
 }
 
@@ -147,6 +156,7 @@ async fn list_dead_letters(req: RestRequest) -> Result<JsonResponse<DeadLetterPa
     let text = |name| req.query.text(name).map(str::to_owned);
     let selection = DeadLetterSelection {
         ids: None,
+        queue: text("queue"),
         reason: text("reason"),
         key: req.query.text_allow_empty("key").map(str::to_owned),
         from: text("from"),
@@ -193,7 +203,13 @@ fn build_query(req: &RestRequest, selection: DeadLetterSelection) -> Result<Dead
         let message = format!("unknown dead letter reason {}", quote_input(reason));
         return Err(HttpProblem::invalid(message, format!("valid reasons: {}", REASONS.join(", "))));
     }
+    // In the query, an empty name selects every queue.
+    if selection.queue.as_deref() == Some("") {
+        let hint = "name a queue, or omit the field to select the dead letters of all queues";
+        return Err(HttpProblem::invalid("the field `queue` is empty", hint));
+    }
     Ok(DeadLetterQuery {
+        queue: selection.queue.unwrap_or_default(),
         topic: req.path_param("topic"),
         reason: selection.reason.unwrap_or_default(),
         key: selection.key.map(String::into_bytes),
@@ -211,6 +227,6 @@ async fn redrive_or_drop(
 ) -> Result<JsonResponse<RedriveOrDropResult>, HttpProblem> {
     let (ids, dry_run) = (selection.ids.take(), selection.dry_run.unwrap_or(false));
     let request = RedriveOrDropRequest { query: build_query(&req, selection)?, ids, redrive, dry_run };
-    let count = req.api.queues.settle_dead_letters(&req.context, request).await?;
-    Ok(RedriveOrDropResult::from((count, dry_run)).into())
+    let response = req.api.queues.settle_dead_letters(&req.context, request).await?;
+    Ok(RedriveOrDropResult::from((response, dry_run)).into())
 }

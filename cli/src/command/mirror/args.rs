@@ -207,7 +207,12 @@ impl SourceSecurityArgs {
     pub(super) fn read_certificate(&self) -> Result<Option<pb::SourceCertificate>, CommandFailure> {
         let cert = read_file("--source-cert", self.source_cert.clone())?;
         let key = read_file("--source-key", self.source_key.clone())?;
-        Ok(cert.zip(key).map(|(cert, key)| pb::SourceCertificate { cert, key }))
+        Ok(cert.zip(key).map(|(cert, key)| {
+            let mut certificate = pb::SourceCertificate::default();
+            certificate.cert = cert;
+            certificate.key = key;
+            certificate
+        }))
     }
 
     /// Reads the files that the other flags refer to. Returns `None` if none of them is set.

@@ -136,7 +136,8 @@ async fn create(
         None => admin.create_mirror(request.clone()).await,
         certificate => {
             let mirror = Some(request.clone());
-            let request = pb::CreateMirrorWithCertificateRequest { mirror, certificate, preview };
+            let mut request = pb::CreateMirrorWithCertificateRequest::default();
+            (request.mirror, request.certificate, request.preview) = (mirror, certificate, preview);
             admin.create_mirror_with_certificate(request).await
         }
     };
@@ -189,7 +190,10 @@ async fn update(
     } else {
         let flag = if certificate.is_some() { "--source-cert" } else { "--clear-credentials" };
         let update = Some(request.clone());
-        let request = pb::UpdateMirrorCredentialsRequest { update, certificate, clear_credentials };
+        let mut request = pb::UpdateMirrorCredentialsRequest::default();
+        request.update = update;
+        request.certificate = certificate;
+        request.clear_credentials = clear_credentials;
         admin.update_mirror_credentials(request).await.map_err(|error| explain_unsupported(error, flag))?
     };
     check_update_applied(&request, &mirror)?;

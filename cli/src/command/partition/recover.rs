@@ -147,7 +147,8 @@ async fn recover(
         };
         let admin = &admin;
         async move {
-            let with_gap = pb::RecoverPartitionWithGapRequest { request: Some(request.clone()), gap };
+            let mut with_gap = pb::RecoverPartitionWithGapRequest::default();
+            (with_gap.request, with_gap.gap) = (Some(request.clone()), gap);
             let with_gap = context.log_request("Admin/RecoverPartitionWithGap", with_gap);
             let response = match admin.recover_partition_with_gap(with_gap).await {
                 Err(error) if error.code() == ErrorCode::UnsupportedVersion && gap.is_none() => {

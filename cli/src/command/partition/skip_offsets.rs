@@ -56,7 +56,8 @@ pub(super) async fn run(
         }
     }
     let skip = |(topic, partition): (String, u32)| async move {
-        let request = pb::SkipOffsetsRequest { topic: topic.clone(), partition, gap };
+        let mut request = pb::SkipOffsetsRequest::default();
+        (request.topic, request.partition, request.gap) = (topic.clone(), partition, gap);
         let skipped = admin.skip_offsets(context.log_request("Admin/SkipOffsets", request)).await;
         skipped.map(|skipped| row(&topic, partition, &skipped)).map_err(|error| error.into_api())
     };

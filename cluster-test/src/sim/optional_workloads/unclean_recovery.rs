@@ -210,9 +210,9 @@ async fn recover(client: &WorkloadClient, lost_end: u64, gap: Option<u64>) -> Re
         let topic = TOPIC.to_owned();
         let request =
             pb::RecoverPartitionRequest { topic, accepts_loss: true, if_needed: true, ..Default::default() };
-        Ok(admin
-            .recover_partition_with_gap(pb::RecoverPartitionWithGapRequest { request: Some(request), gap })
-            .await?)
+        let mut with_gap = pb::RecoverPartitionWithGapRequest::default();
+        (with_gap.request, with_gap.gap) = (Some(request), gap);
+        Ok(admin.recover_partition_with_gap(with_gap).await?)
     })
     .await?;
     sleep(CLEANUP_PERIOD).await;

@@ -3,7 +3,17 @@
 use api::{PartitionSeekResult, QueueDescription, QueuePartitionDescription, QueuePartitionStatus};
 use wire::pb;
 
-use super::queue_admin::settings_to_proto;
+use super::queue_admin::{options_to_proto, settings_to_proto};
+
+/// Like [`description_to_proto`], with every property of the queue.
+pub(crate) fn details_to_proto(description: QueueDescription) -> pb::QueueDetails {
+    let statuses = description.partitions.iter().filter_map(|partition| partition.result.as_ref().ok());
+    let mut details = pb::QueueDetails::default();
+    details.suspects = statuses.map(|status| status.suspects).sum();
+    details.options = Some(options_to_proto(&description.queue.settings));
+    details.description = Some(description_to_proto(description));
+    details
+}
 
 /// Converts a queue description. Signing secrets are included only in the response to the request that
 /// created them.

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use api::{
-    Backoff, PushSettings, PutQueueRequest, QueueSettings, QueueStartPosition, ResetTarget, SeekQueueRequest,
-    WebhookConnectionOptions,
+    Backoff, PushSettings, PutQueueRequest, QueueSettings, QueueStartPosition, ResetTarget, Secret,
+    SeekQueueRequest, WebhookConnectionOptions,
 };
 use wire::api_error::ApiError;
 use wire::ids::Offset;
@@ -21,6 +21,34 @@ pub(crate) fn put_request(
     dry_run: bool,
 ) -> PutQueueRequest {
     PutQueueRequest { name, update: settings.map(Into::into).unwrap_or_default(), dry_run }
+}
+
+/// Converts a `PutQueue` request, except for `exists` and `paused`, which select the operation.
+pub(crate) fn put_request_with_options(request: pb::PutQueueRequest) -> Result<PutQueueRequest, ApiError> {
+    if request.exists && request.paused {
+        return Err(invalid("`paused` applies only to a new queue").hint("pause the queue with PauseQueue"));
+    }
+    let mut put = put_request(request.name, request.settings, request.dry_run);
+    let (update, options) = (&mut put.update, request.options.unwrap_or_default());
+    update.rate = options.rate;
+    update.log_topic = options.log_topic;
+    update.requires_topic_read = request.requires_topic_read;
+    if !request.secret.is_empty() {
+        update.push.get_or_insert_default().secret = Some(Secret(request.secret));
+    }
+    if let Some(push) = &mut update.push {
+        push.allows_unresolved_host = request.allows_unresolved_host;
+    }
+    Ok(put)
+}
+
+/// Converts the settings that [`settings_to_proto`] omits. A rate is in only one of the two messages, so that a
+/// client can send both back.
+pub(crate) fn options_to_proto(settings: &QueueSettings) -> pb::QueueOptions {
+    let mut options = pb::QueueOptions::default();
+    options.rate = settings.rate.map(|rate| rate.to_string());
+    options.log_topic.clone_from(&settings.log_topic);
+    options
 }
 
 /// Converts queue settings to their protobuf form, without secrets.
@@ -44,6 +72,8 @@ pub(crate) fn settings_to_proto(settings: &QueueSettings) -> pb::QueueSettings {
         origin: _,
         inherits_topic_read: _,
         set_by: _,
+        rate: _,
+        log_topic: _,
     } = settings;
     let Backoff { first_ms, max_ms } = *backoff;
     let names = topics.topics.iter().cloned();
@@ -107,7 +137,7 @@ pub(crate) fn seek_request(request: pb::SeekQueueRequest) -> Result<SeekQueueReq
 mod tests {
     use std::time::Duration;
 
-    use api::{PushSettingsUpdate, Secret, SigningSecret};
+    use api::{PushSettingsUpdate, SigningSecret};
 
     use super::*;
 
@@ -136,5 +166,17 @@ mod tests {
         for to in [None, Some(To::Earliest(false))] {
             assert!(seek_request(pb::SeekQueueRequest { to, ..Default::default() }).is_err());
         }
+    }
+
+    #[test]
+    fn put_request_keeps_options_and_cannot_pause_an_existing_queue() {
+        let mut request = pb::PutQueueRequest::default();
+        request.options.get_or_insert_default().rate = Some("5/m".into());
+        (request.paused, request.allows_unresolved_host) = (true, true);
+        let update = put_request_with_options(request.clone()).unwrap().update;
+        assert_eq!((update.rate.as_deref(), update.log_topic), (Some("5/m"), None));
+        assert!(update.push.is_none(), "the queue must not become a subscription");
+        request.exists = true;
+        assert!(put_request_with_options(request).is_err());
     }
 }

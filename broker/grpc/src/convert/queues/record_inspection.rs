@@ -10,10 +10,10 @@ use wire::pb;
 
 use super::super::produce::pending_record_to_proto;
 
-pub(crate) fn dead_letter_query(request: pb::ListDeadLettersRequest) -> DeadLetterQuery {
+pub(crate) fn dead_letter_query(request: pb::ListDeadLettersRequest, queue: String) -> DeadLetterQuery {
     let pb::ListDeadLettersRequest { topic, reason, key, from_ms, until_ms, limit, after } = request;
     let (key, limit) = (key.map(Vec::from), usize::try_from(limit).unwrap_or(usize::MAX));
-    DeadLetterQuery { topic, reason, key, from_ms, until_ms, limit, after }
+    DeadLetterQuery { topic, queue, reason, key, from_ms, until_ms, limit, after }
 }
 
 pub(crate) fn dead_letters_response(page: DeadLetterListing) -> pb::ListDeadLettersResponse {
@@ -33,11 +33,15 @@ fn dead_letter(dead_letter: DeadLetter) -> pb::DeadLetter {
     pb::DeadLetter { id, record, reason, attempts, error, origin, queue, time_ms }
 }
 
-pub(crate) fn settle_dead_letters_request(request: pb::SettleDeadLettersRequest) -> RedriveOrDropRequest {
+pub(crate) fn settle_dead_letters_request(
+    request: pb::SettleDeadLettersRequest,
+    queue: String,
+) -> RedriveOrDropRequest {
     let pb::SettleDeadLettersRequest { topic, reason, key, from_ms, until_ms, ids, redrive, dry_run } =
         request;
     let key = key.map(Vec::from);
-    let query = DeadLetterQuery { topic, reason, key, from_ms, until_ms, ..DeadLetterQuery::default() };
+    let query =
+        DeadLetterQuery { topic, queue, reason, key, from_ms, until_ms, ..DeadLetterQuery::default() };
     // Protobuf cannot distinguish an empty list from an absent one.
     RedriveOrDropRequest { query, ids: (!ids.is_empty()).then_some(ids), redrive, dry_run }
 }

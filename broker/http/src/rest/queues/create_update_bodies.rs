@@ -10,6 +10,7 @@ use api::{PushSettings, PushSettingsUpdate, PutQueueRequest, QueueMode, QueueSet
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer};
 
+use super::rate_input::RateInput;
 use crate::problem_json::HttpProblem;
 use crate::rest::framework::deprecation::merge_alias;
 use crate::rest::framework::time_format::{BackoffRange, DurationOrNone, HumanDuration};
@@ -79,6 +80,13 @@ macro_rules! settings {
             discard: bool,
             /// Deliver only records that match this filter, such as `key = 7 and header.type ~ "order-*"`.
             filter: String,
+            /// Limit on deliveries, or on a subscription's requests, across all workers and brokers: a number per
+            /// second, or a string such as `100/m` or `500/h`. Retries count. The default, 0, means unlimited.
+            #[schemars(extend("examples" = ["100/m"]))]
+            rate: RateInput,
+            /// The topic to which a webhook subscription writes its delivery attempts. It must already exist.
+            /// Other queues accept only null.
+            log_topic: String,
             $(
                 /// The setting without the `_ms` suffix, in milliseconds.
                 $ms_field: u32,
@@ -144,6 +152,8 @@ macro_rules! settings {
                     dead_letters: self.dead_letters.take().map(Option::unwrap_or_default),
                     discard: self.discard.take().map(Option::unwrap_or_default),
                     filter: self.filter.take().map(Option::unwrap_or_default),
+                    rate: self.rate.take().map(|rate| rate.unwrap_or_default().into_text()),
+                    log_topic: self.log_topic.take().map(Option::unwrap_or_default),
                     topics: Vec::new(),
                     mode: None,
                     start: None,
@@ -215,8 +225,6 @@ settings! {
         /// Maximum number of records per request. With the default, 1, the request body is the plain record
         /// value.
         batch: Option<u32>,
-        /// Rate limit in requests per second (default: unlimited).
-        rate: Option<u32>,
         /// The response timeout (default: `15s`).
         timeout: Option<HumanDuration>,
         /// Maximum number of in-flight requests across the cluster (default: chosen by the brokers).
@@ -255,8 +263,6 @@ settings! {
         headers: BTreeMap<String, String>,
         /// Maximum number of records per request. With 1, the request body is the plain record value.
         batch: u32,
-        /// Rate limit in requests per second; null means unlimited.
-        rate: u32,
         /// The response timeout.
         #[schemars(extend("examples" = ["15s"]))]
         timeout: HumanDuration,
@@ -323,7 +329,7 @@ impl NewSubscription {
             decode: self.decode,
             headers: self.headers,
             batch: self.batch,
-            rate: self.rate,
+            rate: None,
             timeout: self.timeout.map(|timeout| timeout.0),
             max_in_flight: self.max_in_flight,
             connect_timeout: self.connect_timeout.map(|timeout| timeout.0),
@@ -348,7 +354,7 @@ impl SubscriptionChange {
             decode: self.decode.map(Option::unwrap_or_default),
             headers: self.headers.map(Option::unwrap_or_default),
             batch: self.batch.map(|batch| batch.unwrap_or(defaults.batch)),
-            rate: self.rate.map(|rate| rate.unwrap_or(defaults.rate)),
+            rate: None,
             timeout: self.timeout.map(|value| value.map_or(ms(defaults.timeout_ms), |value| value.0)),
             max_in_flight: self.max_in_flight.map(|max| max.unwrap_or(terms.max_in_flight)),
             connect_timeout: self
@@ -397,5 +403,19 @@ mod tests {
         let error = error_json(r#"{"name":"q","topics":["t"],"backoff":"soon"}"#);
         assert!(error.contains("invalid duration") && error.contains(r#""pointer":"/backoff""#), "{error}");
         assert!(error_json(r#"{"name":"q","topics":["t"],"leese":"1s"}"#).contains("did you mean lease?"));
+    }
+
+    #[test]
+    fn rate_is_a_number_or_a_string() {
+        let parse = |value: &str| {
+            let body = json_body_parser::parse::<QueueChange>(format!(r#"{{"rate":{value}}}"#).as_bytes());
+            body.ok().map(|body| body.into_update().rate.unwrap())
+        };
+        for (value, expected) in [("10", "10/s"), (r#""100/min""#, "100/m"), ("0", ""), ("null", "")] {
+            assert_eq!(parse(value).as_deref(), Some(expected));
+        }
+        for value in ["-1", "0.5", "4294967296", "true", "[]", r#""1/d""#] {
+            assert_eq!(parse(value), None, "{value}");
+        }
     }
 }

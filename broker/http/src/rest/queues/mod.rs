@@ -2,6 +2,7 @@
 
 mod create_update_bodies;
 mod queue_documents;
+mod rate_input;
 mod webhook_status_documents;
 
 use api::{

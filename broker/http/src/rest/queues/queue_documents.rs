@@ -40,6 +40,8 @@ document! {
         lost_records: Option<u64> = sum(|one| one.lost_records),
         /// Number of records that are waiting to be redelivered.
         waiting_records: Option<u64> = sum(|one| one.waiting_records),
+        /// Number of crash suspects that wait for a worker to run them alone.
+        suspect_records: Option<u64> = sum(|one| one.suspect_records),
         /// Number of dead letters that have not been redriven or dropped.
         dead_letters: u64 = found.dead_letter_count,
         /// The queue's settings.
@@ -95,10 +97,14 @@ document! {
         discard: bool = *discard,
         /// Only records that match this filter are delivered.
         filter: Option<String> = filter.clone(),
+        /// The limit on deliveries, or on a subscription's requests, such as `10/s`; null means unlimited.
+        rate: Option<String> = settings.rate_limit().map(|rate| rate.to_string()),
+        /// The topic to which a webhook subscription writes its delivery attempts.
+        log_topic: Option<String> = log_topic.clone(),
     } where {
         let QueueSettings {
-            lease_ms, max_attempts, backoff, ttl_ms, dead_letters, discard, filter,
-            topics: _, mode: _, start: _, paused: _, push: _, set_by: _,
+            lease_ms, max_attempts, backoff, ttl_ms, dead_letters, discard, filter, log_topic,
+            topics: _, mode: _, start: _, paused: _, push: _, set_by: _, rate: _,
             next_group: _, next_group_by_topic: _, auto_created: _, origin: _, inherits_topic_read: _,
         } = settings;
         let Backoff { first_ms, max_ms } = *backoff;
@@ -140,6 +146,8 @@ document! {
         leased_records: Option<u64> = standing.map(|standing| standing.leased),
         /// Number of records that are delayed or await a retry.
         waiting_records: Option<u64> = standing.map(|standing| standing.waiting),
+        /// Number of crash suspects that wait for a worker to run them alone.
+        suspect_records: Option<u64> = standing.map(|standing| standing.suspects),
         /// Number of records that were deleted before they were acknowledged, counted since the current
         /// leader was elected.
         lost_records: Option<u64> = standing.map(|standing| standing.lost),

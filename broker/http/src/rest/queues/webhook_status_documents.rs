@@ -14,7 +14,7 @@ document! {
         headers: Vec<String> = headers.keys().cloned().collect(),
         /// Maximum number of records per request.
         batch: u32 = *batch,
-        /// Rate limit in requests per second; 0 means unlimited.
+        /// Rate limit in requests per second, or 0. `settings.rate` also shows limits per minute or hour.
         rate: u32 = *rate,
         /// The response timeout, in milliseconds.
         timeout_ms: u32 = *timeout_ms,
