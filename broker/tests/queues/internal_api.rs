@@ -371,7 +371,7 @@ async fn record_is_dead_lettered_once_after_max_attempts_and_can_be_redriven() {
 
     let redrive =
         RedriveOrDropRequest { query: query.clone(), redrive: true, ..RedriveOrDropRequest::default() };
-    assert_eq!(api.queues.settle_dead_letters(&context(), redrive).await.unwrap(), 1);
+    assert_eq!(api.queues.settle_dead_letters(&context(), redrive).await.unwrap().letters, 1);
     assert!(api.queues.dead_letters(&context(), query).await.unwrap().letters.is_empty());
     let described = api.queues.describe_queue(&context(), "billing".to_owned()).await.unwrap();
     assert_eq!(described.dead_letter_count, 0, "the dead letter was redriven");

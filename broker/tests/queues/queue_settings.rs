@@ -10,6 +10,7 @@ use engine::queue::{
     WebhookConnectionOptions,
 };
 use serde_json::{Value, json};
+use wire::delivery_rate::DeliveryRate;
 use wire::ids::GroupId;
 use wire::topic_pattern::TopicPattern;
 
@@ -64,6 +65,8 @@ fn every_setting(url: &str) -> QueueSettings {
             discard: true,
             filter: Some("key=7".to_owned()),
             push: Some(push),
+            rate: DeliveryRate::parse("100/m").unwrap(),
+            log_topic: Some("log".to_owned()),
         }
         state { next_group, next_group_by_topic, paused, auto_created, origin, inherits_topic_read, set_by }
     }
@@ -82,9 +85,14 @@ fn setting_rows(is_webhook: bool) -> Vec<(&'static str, Value, &'static str)> {
             ("connect_timeout_ms", json!(2_000), "--connect-timeout 2s"),
             ("probe_every_ms", json!(40_000), "--probe-every 40s"),
             ("decode", json!(true), "--decode"),
+            ("log_topic", json!("log"), "--log-topic log"),
         ]
     } else {
-        vec![("discard", json!(true), "--discard"), ("lease_ms", json!(7_000), "--lease 7s")]
+        vec![
+            ("discard", json!(true), "--discard"),
+            ("lease_ms", json!(7_000), "--lease 7s"),
+            ("rate", json!("100/m"), "--rate 100/m"),
+        ]
     };
     rows.extend([
         ("max_attempts", json!(3), "--max-attempts 3"),
@@ -111,7 +119,12 @@ struct QueueCase {
 impl QueueCase {
     fn queue() -> Self {
         Self {
-            expected: QueueSettings { push: None, dead_letters: None, ..every_setting("unused") },
+            expected: QueueSettings {
+                push: None,
+                dead_letters: None,
+                log_topic: None,
+                ..every_setting("unused")
+            },
             rows: setting_rows(false),
             path: "/api/v1/queues",
             command: "group",
@@ -127,7 +140,7 @@ impl QueueCase {
         // A webhook starts at the end by default, and does not use the lease setting.
         let (start, lease_ms) = (QueueStartPosition::Earliest, QueueSettings::default().lease_ms);
         Self {
-            expected: QueueSettings { start, lease_ms, discard: false, ..every_setting(&url) },
+            expected: QueueSettings { start, lease_ms, discard: false, rate: None, ..every_setting(&url) },
             rows: setting_rows(true),
             path: "/api/v1/subscriptions",
             command: "sub",
@@ -178,7 +191,7 @@ impl QueueCase {
     fn assert_described(&self, queue: &Value) {
         for (field, value, _) in &self.rows {
             let expected = if *field == "headers" { json!(["x-team"]) } else { value.clone() };
-            let found = queue["settings"].get(*field).or(queue["endpoint"].get(*field));
+            let found = queue["endpoint"].get(*field).or(queue["settings"].get(*field));
             assert_eq!(found, Some(&expected), "{field}: {queue}");
         }
     }
@@ -192,7 +205,7 @@ async fn start_empty() -> TestBroker {
 
 async fn start_with_topics() -> TestBroker {
     let broker = start_empty().await;
-    run_ok(&broker, "topic create orders dead --partitions 1").await;
+    run_ok(&broker, "topic create orders dead log --partitions 1").await;
     broker
 }
 
@@ -306,10 +319,11 @@ async fn sdk_builder_sets_every_queue_setting() {
         .discard(3)
         .backoff(seconds(8)..=seconds(50))
         .ttl(seconds(3_600))
-        .filter("key=7");
+        .filter("key=7")
+        .rate("100/m");
     let client =
         Client::connect(ClientConfig::new([broker.node.addresses().grpc.to_string()])).await.unwrap();
-    client.queues().create_queue(queue).await.unwrap();
+    client.queues().put_queue(queue).await.unwrap();
     drop(client);
     QueueCase::queue().assert_stored(&broker);
     broker.stop().await;
@@ -343,7 +357,8 @@ async fn mirror_copies_every_setting() {
             case.create(&source, field).await;
         }
         let from = source.node.addresses().grpc;
-        run_ok(&target, &format!("mirror create m --topic orders --topic dead --from {from}")).await;
+        run_ok(&target, &format!("mirror create m --topic orders --topic dead --topic log --from {from}"))
+            .await;
         poll_until(async || differing(), Vec::is_empty).await;
         for &field in &fields {
             let mut body = json!({field: null});
@@ -415,8 +430,9 @@ fn guides_describe_every_setting() {
 }
 
 /// Returns the released feature level that added a setting, if any.
-fn released_level(field: &str) -> Option<u32> {
+fn released_level(command: &str, field: &str) -> Option<u32> {
     match field {
+        "rate" if command != "sub" => None,
         "dead_letter_topic" | "headers" | "batch" | "rate" | "timeout_ms" | "lease_ms" | "max_attempts"
         | "backoff_initial_ms" | "backoff_max_ms" | "ttl_ms" | "filter" => Some(10),
         "max_in_flight" | "connect_timeout_ms" | "probe_every_ms" => Some(11),
@@ -438,7 +454,9 @@ async fn every_setting_is_rejected_below_its_feature_level() {
         let started: Value = serde_json::from_str(&started).unwrap();
         let address = started["http"].as_str().unwrap().parse().unwrap();
         poll_until(async || get(address, "/health/ready").await.0, |status| *status == 200).await;
-        assert_eq!(send(address, "POST /api/v1/topics", json!({ "name": "dead" })).await.0, 201);
+        for name in ["dead", "log"] {
+            assert_eq!(send(address, "POST /api/v1/topics", json!({ "name": name })).await.0, 201);
+        }
         for case in QueueCase::both().await {
             for (field, value, _) in &case.rows {
                 let mut body = case.create_body.clone();
@@ -448,7 +466,7 @@ async fn every_setting_is_rejected_below_its_feature_level() {
                     body["dead_letter_topic"] = json!("dead");
                 }
                 let (status, response) = send(address, &format!("POST {}", case.path), body).await;
-                let is_supported = released_level(field).is_some_and(|added| added <= level);
+                let is_supported = released_level(case.command, field).is_some_and(|added| added <= level);
                 assert_eq!(
                     status,
                     if is_supported { 201 } else { 501 },

@@ -180,7 +180,7 @@ async fn disconnected_worker_is_not_leased_messages() {
     tokio::time::timeout(Duration::from_secs(10), disconnected)
         .await
         .expect("timed out waiting for the broker to detect the disconnect");
-    produce(address, "t", &["for somebody who is there"]).await;
+    produce(address, "t", &["for a connected worker"]).await;
     assert_eq!(receive(address, "q", 1).await[0]["attempt"], 1);
     broker.stop().await;
 }

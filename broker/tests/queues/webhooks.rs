@@ -28,7 +28,7 @@ use wire::error_code::ErrorCode;
 pub struct ReceivedWebhookRequest {
     received_at: Instant,
     headers: BTreeMap<String, String>,
-    body: String,
+    pub body: String,
 }
 
 impl ReceivedWebhookRequest {

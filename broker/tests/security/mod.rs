@@ -7,6 +7,7 @@ mod authentication;
 mod authorization_matrix;
 mod crons;
 mod incomplete_copies;
+mod job_actions;
 mod kafka;
 mod kafka_source;
 mod kafka_versions;

@@ -92,8 +92,8 @@ async fn check_revocations(access: &AccessLayer, has_issuer: bool, seed: u64) {
         vec![login(USER, AuthMethod::ApiKey(key.id), &[]), login(USER, AuthMethod::Certificate, &["CN=ann"])];
     logins.extend(has_issuer.then(|| login(USER, AuthMethod::OidcToken, &["role:b"])));
     // Once the name is free, its access token may do what one with any other name could do before.
-    let stranger = login("stranger", AuthMethod::OidcToken, &["role:b"]);
-    let baselines = [&logins[0], &logins[1], &stranger];
+    let other_login = login("other", AuthMethod::OidcToken, &["role:b"]);
+    let baselines = [&logins[0], &logins[1], &other_login];
 
     let mut steps = vec![Revocation::Role, Revocation::Password, Revocation::Token, Revocation::AllowAcl];
     steps.sort_by_cached_key(|_| random.u64());

@@ -142,6 +142,15 @@ pub async fn call_operation(
         | Operation::QueueProgress
         | Operation::CreatePausedQueue
         | Operation::SetQueueProgress => call_queue_operation(api, context, operation).await,
+        Operation::RetryJobs => {
+            let (queue, positions) = (GROUP.to_owned(), vec![format!("{TOPIC}/0@0")]);
+            let request = api::RetryJobsRequest { queue, positions, unfinished_only: true };
+            api.queues.retry_jobs(context, request).await.map(drop)
+        }
+        Operation::CancelJobs => {
+            let (queue, positions) = (GROUP.to_owned(), vec![format!("{TOPIC}/0@0")]);
+            api.queues.cancel_jobs(context, api::CancelJobsRequest { queue, positions }).await.map(drop)
+        }
         Operation::HeartbeatShareGroup
         | Operation::OpenShareSession
         | Operation::ShareFetch

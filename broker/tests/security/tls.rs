@@ -313,7 +313,7 @@ async fn user_certificate_is_rejected_on_peer_port() {
     for (ca, is_broker, is_accepted) in
         [(&test_ca, true, true), (&test_ca, false, false), (&clients_ca, true, false)]
     {
-        let dialer = peer_net(ca.sign("somebody", is_broker));
+        let dialer = peer_net(ca.sign("dialer", is_broker));
         let (received, ()) = tokio::join!(
             async {
                 let (mut stream, _) = listener.accept().await.unwrap();

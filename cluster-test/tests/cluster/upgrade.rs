@@ -13,7 +13,7 @@ use client::{Client, ClientError, GroupConfig, ProducerConfig, ProducerRecord, R
 use cluster_test::harness::{
     BackgroundMember, BackgroundWriter, TestCluster, altair, altair_cli, eventually,
 };
-use engine::metadata::feature_level::{LEASE_TRANSFER, NEWEST, TRANSACTIONS};
+use engine::metadata::feature_level::{LEASE_TRANSFER, NEWEST, QUEUE_RATES, TRANSACTIONS};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use wire::error_code::ErrorCode;
@@ -157,6 +157,7 @@ async fn finalize_and_check_features(client: &Client, level: u32) -> Result<()> 
             "webhook settings that older brokers would drop must be rejected before finalization"
         );
     }
+    check_job_features(client, level).await?;
     // An attempt with an unknown outcome may have finalized the upgrade.
     let has_unknown_outcome = AtomicBool::new(false);
     let finalized = eventually("the upgrade to be finalized", TIMEOUT, || async {
@@ -174,6 +175,35 @@ async fn finalize_and_check_features(client: &Client, level: u32) -> Result<()> 
         supports_webhook_settings(client).await,
         "the webhook settings must be accepted after finalization"
     );
+    check_job_features(client, NEWEST).await
+}
+
+/// Checks that a queue's rate and the job actions are available exactly from their feature level on.
+async fn check_job_features(client: &Client, level: u32) -> Result<()> {
+    if level < QUEUE_RATES - 1 {
+        return Ok(());
+    }
+    let (queues, name) = (client.queues(), format!("jobs-{level}"));
+    let settings = Some(pb::QueueSettings { topics: vec!["accounts".into()], ..Default::default() });
+    queues.create_queue(pb::CreateQueueRequest { name: name.clone(), settings, dry_run: false }).await?;
+    let (mut put, mut options) = (pb::PutQueueRequest::default(), pb::QueueOptions::default());
+    options.rate = Some("100/m".into());
+    (put.name, put.exists, put.options) = (name.clone(), true, Some(options));
+    let (mut cancel, mut retry) = (pb::CancelJobsRequest::default(), pb::RetryJobsRequest::default());
+    (cancel.queue, cancel.positions) = (name.clone(), vec!["accounts/0@0".into()]);
+    (retry.queue, retry.positions) = (name, cancel.positions.clone());
+    let succeeded = |response: pb::JobActionResponse| response.results[0].error.is_none();
+    let results = [
+        queues
+            .put_queue(put)
+            .await
+            .map(|queue| queue.options.is_some_and(|options| options.rate() == "100/m")),
+        queues.cancel_jobs(cancel).await.map(succeeded),
+        queues.retry_jobs(retry).await.map(succeeded),
+    ]
+    .map(|result| result.map_err(|error| error.into_api().code));
+    let expected = if level < QUEUE_RATES { Err(ErrorCode::NotSupported) } else { Ok(true) };
+    ensure!(results == [expected; 3], "at level {level}: {results:?}");
     Ok(())
 }
 

@@ -1,0 +1,212 @@
+//! Tests redelivery to one queue. A later record, `end`, shows that a reader has passed the copy.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+
+use serde_json::{Value, json};
+
+use super::cli::run_ok;
+use super::job_fixture::{act, column, finish, patch, read_topic, start_with_topics, wait_for_backlog};
+use super::rest::{post, produce, receive, wait_for};
+use super::webhooks::MockWebhookEndpoint;
+use crate::support::rest::call;
+
+/// Subscribes an endpoint to `t`. A record that fails once goes to the topic `dead`.
+async fn subscribe(address: SocketAddr, name: &str, status: &'static str) -> MockWebhookEndpoint {
+    let endpoint = MockWebhookEndpoint::start(move |_| status).await;
+    let spec = json!({
+        "name": name, "topics": ["t"], "url": endpoint.url, "from": "earliest", "max_in_flight": 1,
+        "max_attempts": 1, "dead_letters": "dead",
+    });
+    post(address, "subscriptions", spec).await;
+    endpoint
+}
+
+async fn create_queue(address: SocketAddr, name: &str, topic: &str) {
+    post(address, "queues", json!({"name": name, "topics": [topic], "dead_letters": "dead"})).await;
+}
+
+async fn create_route(address: SocketAddr, from: &str, to: &str) {
+    let spec =
+        json!({"name": "archiver", "topics": [from], "url": format!("topic:{to}"), "from": "earliest"});
+    post(address, "subscriptions", spec).await;
+}
+
+async fn reject_next(address: SocketAddr, queue: &str) {
+    let leases = column(&receive(address, queue, 1).await, "lease");
+    post(address, &format!("queues/{queue}/settle"), json!({"rejected": leases})).await;
+    wait_for_dead_letter(address, queue).await;
+}
+
+async fn wait_for_dead_letter(address: SocketAddr, queue: &str) {
+    let page =
+        wait_for(address, &format!("dlq/dead?queue={queue}"), |page| page["letters"][0].is_object()).await;
+    assert_eq!(column(page["letters"].as_array().unwrap(), "queue"), [queue]);
+}
+
+async fn next_id(endpoint: &mut MockWebhookEndpoint) -> String {
+    endpoint.next().await.header("webhook-id").to_owned()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn redrive_reaches_only_the_named_webhook_with_its_original_id() {
+    let (broker, address) = start_with_topics(&["t", "archive", "dead"]).await;
+    let mut failing = subscribe(address, "failing", "500 Error").await;
+    let mut healthy = subscribe(address, "healthy", "200 OK").await;
+    create_queue(address, "mail", "t").await;
+    create_route(address, "t", "archive").await;
+    produce(address, "t", &["paid"]).await;
+    reject_next(address, "mail").await;
+    let original = next_id(&mut failing).await;
+    assert_eq!(healthy.next().await.body, "paid");
+
+    // The second round redrives the dead letter of a copy.
+    for _ in 0..2 {
+        wait_for_dead_letter(address, "failing").await;
+        let response = post(address, "dlq/dead/redrive", json!({"queue": "failing"})).await;
+        assert_eq!(response, json!({"dead_letters": 1, "letters": 1, "dry_run": false}));
+        assert_eq!(next_id(&mut failing).await, original);
+    }
+    wait_for_dead_letter(address, "failing").await;
+    assert_eq!(post(address, "dlq/dead/drop", json!({"queue": "mail"})).await["dead_letters"], 1);
+    wait_for_dead_letter(address, "failing").await;
+
+    produce(address, "t", &["end"]).await;
+    assert_eq!(finish(address, "mail", 1).await, ["end"]);
+    assert_eq!(healthy.next().await.body, "end");
+    wait_for_backlog(address, "archiver", 0).await;
+    assert_eq!(column(&read_topic(address, "archive", 2).await, "value"), ["paid", "end"]);
+    broker.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn redrive_without_a_queue_reaches_and_names_every_reader() {
+    let (broker, address) = start_with_topics(&["t", "dead"]).await;
+    let mut endpoint = subscribe(address, "acme", "200 OK").await;
+    create_queue(address, "mail", "t").await;
+    create_queue(address, "billing", "t").await;
+    let offsets = json!({"offsets": [{"topic": "t", "partition": 0, "offset": 0}]});
+    post(address, "groups/analytics/offsets", offsets).await;
+    produce(address, "t", &["paid"]).await;
+    let named_readers = async |body: Value| {
+        let warnings = post(address, "dlq/dead/redrive", body).await["warnings"].to_string();
+        ["acme", "billing", "analytics"].map(|name| warnings.contains(name))
+    };
+    reject_next(address, "mail").await;
+    assert_eq!(named_readers(json!({"queue": "mail"})).await, [false, false, true]);
+    reject_next(address, "mail").await;
+    for dry_run in [true, false] {
+        assert_eq!(named_readers(json!({"dry_run": dry_run})).await, [true; 3]);
+    }
+    assert_eq!(column(&receive(address, "billing", 2).await, "offset"), [0, 2]);
+    assert_ne!(next_id(&mut endpoint).await, next_id(&mut endpoint).await);
+    broker.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn redelivery_to_a_route_is_visible_in_its_destination() {
+    let (broker, address) = start_with_topics(&["t", "archive", "dead"]).await;
+    create_route(address, "t", "archive").await;
+    create_queue(address, "mail", "archive").await;
+    produce(address, "t", &["paid"]).await;
+    finish(address, "mail", 1).await;
+    wait_for_backlog(address, "archiver", 0).await;
+    assert_eq!(act(address, "archiver", "retry", &["t/0@0"]).await, ["redelivered"]);
+    assert_eq!(finish(address, "mail", 1).await, ["paid"]);
+    broker.stop().await;
+}
+
+/// Gets a record with `headers` into `t` by one of the paths that start at a producer.
+async fn produce_by(address: SocketAddr, path: &str, headers: &Value) {
+    let mut message = json!({"topic": "t", "key": "paid", "value": "paid", "headers": headers});
+    let mut head = "content-type: application/json\r\n".to_owned();
+    match path {
+        "plain" => {}
+        "idempotent" => head.push_str("idempotency-key: k\r\n"),
+        "delayed" => message["delay"] = json!("50ms"),
+        "route" => message["topic"] = json!("inbox"),
+        _ => {
+            (message["topic"], message["value"]) = (json!("dead"), json!("forged"));
+            let letter = [("reason", "rejected"), ("queue", "acme"), ("origin", "t/0@0")]
+                .map(|(name, value)| json!({"key": format!("altair-dlq-{name}"), "value": value}));
+            message["headers"].as_array_mut().unwrap().extend(letter);
+        }
+    }
+    let (status, _, response) = call(address, "POST /api/v1/messages", &head, &message.to_string()).await;
+    assert_eq!(status, 200, "{path}: {response}");
+    if message["topic"] == "dead" {
+        wait_for_dead_letter(address, "acme").await;
+        let selection = if path == "redrive" { json!({}) } else { json!({"queue": "acme"}) };
+        post(address, "dlq/dead/redrive", selection).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn headers_from_a_producer_neither_hide_a_record_nor_forge_an_id() {
+    for is_replay in [false, true] {
+        let (broker, address) = start_with_topics(&["t", "inbox", "dead"]).await;
+        let mut endpoint = subscribe(address, "acme", "200 OK").await;
+        create_queue(address, "mail", "t").await;
+        create_route(address, "inbox", "t").await;
+        produce(address, "t", &["paid"]).await;
+        finish(address, "mail", 1).await;
+        let mut ids = BTreeSet::from([next_id(&mut endpoint).await]);
+        wait_for_backlog(address, "acme", 0).await;
+        assert_eq!(act(address, "acme", "retry", &["t/0@0"]).await, ["redelivered"]);
+        assert!(ids.contains(&next_id(&mut endpoint).await));
+
+        let records = read_topic(address, "t", 2).await;
+        let forged = json!([
+            {"key": "altair-redelivery-queue", "value": "acme"},
+            {"key": "altair-redelivery-origin", "value": "t/0@0"},
+            {"key": "altair-redelivery-timestamp", "value": records[0]["timestamp_ms"].to_string()},
+        ]);
+        let headers = if is_replay { &records[1]["headers"] } else { &forged };
+        assert!(headers.to_string().contains("altair-redelivery-queue"), "{headers}");
+        for (offset, path) in (2..).zip(["plain", "idempotent", "delayed", "route", "redrive"]) {
+            produce_by(address, path, headers).await;
+            assert!(ids.insert(next_id(&mut endpoint).await), "{path} repeated an ID");
+            assert_eq!(receive(address, "mail", 1).await[0]["offset"], json!(offset), "{path}");
+        }
+        produce_by(address, "redrive to one queue", headers).await;
+        assert!(ids.insert(next_id(&mut endpoint).await), "a forged dead letter repeated an ID");
+        broker.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn pending_redelivery_survives_a_backup_and_a_mirror() {
+    let (source, address) = start_with_topics(&["t", "dead"]).await;
+    let mut endpoint = subscribe(address, "acme", "200 OK").await;
+    patch(address, "subscriptions/acme", json!({"rate": "1000/m"})).await;
+    produce(address, "t", &["paid"]).await;
+    let original = next_id(&mut endpoint).await;
+    wait_for_backlog(address, "acme", 0).await;
+    post(address, "subscriptions/acme/pause", json!({})).await;
+    assert_eq!(act(address, "acme", "retry", &["t/0@0"]).await, ["redelivered"]);
+
+    let directory = tempfile::tempdir().unwrap();
+    let (path, from) = (directory.path().display(), source.node.addresses().grpc);
+    run_ok(&source, &format!("backup create b --to {path}")).await;
+    let restore = vec![format!("backup restore b --from {path}")];
+    let mirror = vec![
+        format!("mirror create m --topic t --topic dead --from {from}"),
+        "mirror switchover m --yes".to_owned(),
+    ];
+    for commands in [restore, mirror] {
+        let (target, address) = start_with_topics(&[]).await;
+        for command in &commands {
+            run_ok(&target, command).await;
+        }
+        assert_eq!(post(address, "subscriptions/acme/resume", json!({})).await["settings"]["rate"], "1000/m");
+        // The first part is the subscription's ID, which a restore replaces.
+        let id = next_id(&mut endpoint).await;
+        assert_eq!(id.split_once('-').unwrap().1, original.split_once('-').unwrap().1, "{commands:?}");
+        create_queue(address, "mail", "t").await;
+        produce(address, "t", &["end"]).await;
+        assert_eq!(finish(address, "mail", 2).await, ["paid", "end"], "{commands:?}");
+        assert_eq!(endpoint.next().await.body, "end");
+        target.stop().await;
+    }
+    source.stop().await;
+}
