@@ -55,13 +55,17 @@ impl ErrorHintContext {
                 }
                 Command::Produce(args) => vec![args.topic.clone()],
                 Command::Consume(args) => vec![args.topic.clone()],
-                // The topic in these commands' errors is the dead-letter topic, which may need to be created.
+                // The topic in these commands' errors is the dead-letter or log topic, which may need to be created.
                 Command::Group(GroupSubcommand::Create(args))
                 | Command::Queue(QueueSubcommand::Create(args)) => args.rules.dlq.iter().cloned().collect(),
                 Command::Group(GroupSubcommand::Update(args))
                 | Command::Queue(QueueSubcommand::Update(args)) => args.rules.dlq.iter().cloned().collect(),
-                Command::Sub(SubscriptionCommand::Create(args)) => args.rules.dlq.iter().cloned().collect(),
-                Command::Sub(SubscriptionCommand::Update(args)) => args.rules.dlq.iter().cloned().collect(),
+                Command::Sub(SubscriptionCommand::Create(args)) => {
+                    args.rules.dlq.iter().chain(&args.requests.log_topic).cloned().collect()
+                }
+                Command::Sub(SubscriptionCommand::Update(args)) => {
+                    args.rules.dlq.iter().chain(&args.requests.log_topic).cloned().collect()
+                }
                 _ => Vec::new(),
             };
         let groups = match command {
@@ -174,6 +178,9 @@ fn unknown_outcome_command(command: &Command) -> Option<&'static str> {
             | QueueSubcommand::Pause { .. }
             | QueueSubcommand::Resume { .. },
         ) => Some("altair-cli queue list"),
+        Command::Queue(QueueSubcommand::Retry { .. } | QueueSubcommand::Cancel { .. }) => {
+            Some("altair-cli queue jobs <group>")
+        }
         _ => None,
     }
 }
@@ -189,6 +196,7 @@ fn queue_names(command: &QueueSubcommand) -> Vec<String> {
         QueueSubcommand::Update(args) => &args.name,
         QueueSubcommand::Receive(args) => &args.name,
         QueueSubcommand::Jobs(args) => &args.name,
+        QueueSubcommand::Retry { jobs, .. } | QueueSubcommand::Cancel { jobs } => &jobs.name,
         QueueSubcommand::Ack { leases }
         | QueueSubcommand::Release { leases, .. }
         | QueueSubcommand::Fail { leases, .. }

@@ -71,6 +71,13 @@ impl ClusterState {
                 self.resources.queues.insert(queue.name, queue.settings.unwrap_or_default().into());
             }
         }
+        if !self.resources.queues.is_empty() {
+            for (name, details) in client.queues().resource_details().await?.queues {
+                if let Some(queue) = self.resources.queues.get_mut(&name) {
+                    queue.options = details.options.unwrap_or_default();
+                }
+            }
+        }
         Ok(())
     }
 

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use wire::delivery_rate::DeliveryRate;
 use wire::pb;
 use wire::topic_name::{DISCARD_DEAD_LETTERS, INTERNAL_PREFIX};
 use wire::topic_pattern::TopicPattern;
@@ -125,7 +126,7 @@ impl From<pb::QueueSettings> for QueueSpec {
             push.only_these_headers = false;
             headers.extend(std::mem::take(&mut push.headers).into_keys().map(|name| (name, None)));
         }
-        Self { settings, headers, secret: None }
+        Self { settings, headers, ..Self::default() }
     }
 }
 
@@ -146,9 +147,19 @@ impl QueueSpec {
         Some(self.settings.dead_letters()).filter(|topic| !topic.is_empty() && !self.discards())
     }
 
+    pub(crate) fn log_topic(&self) -> Option<&str> {
+        self.options.log_topic.as_deref().filter(|topic| !topic.is_empty())
+    }
+
+    /// The rate limit, from either of its two settings.
+    pub(crate) fn rate_limit(&self) -> Option<DeliveryRate> {
+        let option = DeliveryRate::parse(self.options.rate()).ok().flatten();
+        option.or_else(|| DeliveryRate::per_second(self.settings.push.as_ref()?.rate?))
+    }
+
     /// The topics that the broker writes to on behalf of the queue.
     pub(crate) fn output_topics(&self) -> impl Iterator<Item = &str> {
-        self.target_topic().into_iter().chain(self.dead_letter_topic())
+        self.target_topic().into_iter().chain(self.dead_letter_topic()).chain(self.log_topic())
     }
 
     pub(crate) fn reads(&self, topic: &str) -> bool {

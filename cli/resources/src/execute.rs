@@ -252,18 +252,14 @@ pub(crate) async fn put_queue(
         push.headers = queue.header_values();
         push.only_these_headers = push.headers.len() == queue.headers.len();
     }
-    let settings = Some(settings);
-    if queue.webhook_url().is_some() {
-        let secret = queue.secret.clone().unwrap_or_default().0;
-        client
-            .provisioning()
-            .put_webhook(pb::PutWebhookRequest { name, settings, secret, exists, dry_run })
-            .await
-    } else if exists {
-        client.queues().update_queue(pb::UpdateQueueRequest { name, settings, dry_run }).await
-    } else {
-        client.queues().create_queue(pb::CreateQueueRequest { name, settings, dry_run }).await
-    }
+    let mut request = pb::PutQueueRequest::default();
+    (request.name, request.settings, request.exists, request.dry_run) =
+        (name, Some(settings), exists, dry_run);
+    request.options = (queue.options != pb::QueueOptions::default()).then(|| queue.options.clone());
+    request.secret = queue.secret.clone().unwrap_or_default().0;
+    request.allows_unresolved_host = queue.webhook_url().is_some();
+    let details = Box::pin(client.queues().put_queue(request)).await?;
+    Ok(details.description.unwrap_or_default())
 }
 
 pub(crate) async fn put_cron(

@@ -18,7 +18,7 @@ pub(crate) fn topic(topic: &TopicSpec) -> FieldMap {
 }
 
 pub(crate) fn queue(queue: &QueueSpec) -> FieldMap {
-    let QueueSpec { settings, headers: _, secret: _ } = queue;
+    let QueueSpec { settings, options: _, headers: _, secret: _ } = queue;
     let pb::QueueSettings {
         topics,
         mode,
@@ -36,7 +36,7 @@ pub(crate) fn queue(queue: &QueueSpec) -> FieldMap {
         url: _,
         headers: _,
         batch,
-        rate,
+        rate: _,
         timeout_ms,
         only_these_headers: _,
         max_in_flight,
@@ -44,6 +44,10 @@ pub(crate) fn queue(queue: &QueueSpec) -> FieldMap {
         probe_every_ms,
         decode,
     } = push.unwrap_or_default();
+    let rate = queue.rate_limit().map(|rate| match rate.as_per_second() {
+        Some(count) => json!(count),
+        None => json!(rate.to_string()),
+    });
     let limit = |value: Option<u32>| value.filter(|value| *value > 0);
     without_unset(json!({
         "topics": topics, "mode": mode, "start": start, "filter": filter,
@@ -52,9 +56,9 @@ pub(crate) fn queue(queue: &QueueSpec) -> FieldMap {
         "ttl_ms": ttl_ms.filter(|ttl_ms| *ttl_ms > 0),
         "dead_letter_topic": queue.dead_letter_topic(), "discard": queue.discards(),
         "url": queue.webhook_url(), "to": queue.target_topic(),
-        "batch": batch, "rate": limit(rate), "max_in_flight": limit(max_in_flight),
+        "batch": batch, "rate": rate, "max_in_flight": limit(max_in_flight),
         "timeout_ms": timeout_ms, "connect_timeout_ms": connect_timeout_ms,
-        "probe_every_ms": probe_every_ms, "decode": decode,
+        "probe_every_ms": probe_every_ms, "decode": decode, "log_topic": queue.log_topic(),
     }))
 }
 

@@ -82,6 +82,9 @@ pub struct TopicSpec {
 pub struct QueueSpec {
     /// The settings, without headers. `push` is set for a webhook or a route.
     pub settings: pb::QueueSettings,
+    /// The rate limit and the log topic. A subscription declares a rate per second in `push` instead. In a plan, an
+    /// empty string removes the option.
+    pub options: pb::QueueOptions,
     /// A webhook's request headers by lowercase name. `None` keeps the value that the cluster has.
     pub headers: BTreeMap<String, Option<Secret>>,
     /// A webhook's signing secret. If absent, the broker generates one or keeps the current one.

@@ -31,6 +31,11 @@ impl SetBy {
         self.0.get(resource)?.set_by.as_deref()
     }
 
+    /// Returns a queue's options, which the same response contains.
+    pub(super) fn queue_options(&self, queue: &str) -> Option<pb::QueueOptions> {
+        self.0.get(queue)?.options.clone()
+    }
+
     pub(super) fn add_to_row(&self, schema: &OutputSchema, mut row: Row) -> Row {
         let user = self.user(&row.name);
         row.add("set_by", json!(user));

@@ -18,6 +18,7 @@ use super::input_record::{InputError, RecordContent, StructuredRecordFields};
 
 /// Maximum size of the JSON text of one record. JSON can encode one byte as six (`\u0000`).
 const MAX_OBJECT_BYTES: usize = 6 * BATCH_BYTES_MAX + (1 << 20);
+const SYNTAX_HINT: &str = "correct the JSON syntax, or use --format lines to write each line as a value";
 const FIELDS_HINT: &str =
     "a record needs value (or value_base64), and may have key, headers, timestamp_ms and partition";
 
@@ -138,7 +139,7 @@ fn syntax_error(start: TextPosition, error: &serde_json::Error) -> InputError {
     let lines = error.line().saturating_sub(1 + usize::from(error.column() == 0)) as u64;
     let column = error.column() as u64;
     let column = if lines == 0 { start.column() - 1 + column } else { column };
-    let input_error = InputError::new(start.line(), format!("invalid JSON: {message}"), "");
+    let input_error = InputError::new(start.line(), format!("invalid JSON: {message}"), SYNTAX_HINT);
     InputError { line: start.line() + lines, column, ..input_error }
 }
 
@@ -230,7 +231,7 @@ fn parse_value(raw: &RawValue) -> Result<Option<Bytes>, FieldErrorAndHint> {
 }
 
 fn to_field_error(error: &serde_json::Error) -> FieldErrorAndHint {
-    (error.to_string(), "")
+    (error.to_string(), SYNTAX_HINT)
 }
 
 fn parse_string(name: &str, field: Value) -> Result<Option<Bytes>, FieldErrorAndHint> {
@@ -435,6 +436,7 @@ mod tests {
         ] {
             let error = parse_first(line).unwrap_err();
             assert!(error.error.message.contains(expected), "{line}: {}", error.error);
+            assert!(!error.error.next_step().contains("set a key"), "{line}: {}", error.error);
         }
         assert_eq!(parse_all(" \t\n\n", 1), Ok(Vec::new()));
     }

@@ -20,6 +20,7 @@ pub(super) fn compare(comparison: &mut Comparison<'_>) {
             (ResourceKind::Queue.id(name), state.resources.queues.get(name), queue.clone());
         if let Some(current) = current {
             keep_immutable_settings(comparison, &id, current, &mut queue);
+            remove_undeclared_options(current, &mut queue);
         }
         let mut change =
             ResourceChange::from_fields(&id, current.map(file_fields::queue), file_fields::queue(&queue));
@@ -31,7 +32,8 @@ pub(super) fn compare(comparison: &mut Comparison<'_>) {
         if !change.is_empty() {
             check_topics(comparison, &id, &queue);
             if is_in_cycle(&queue, writers.clone()) {
-                let hint = "choose a target or dead-letter topic whose records do not return to this queue";
+                let hint =
+                    "choose a target, dead-letter or log topic whose records do not return to this queue";
                 comparison.reject(&id, "records would be copied in an endless cycle", hint);
             }
             let operation = Operation::PutQueue { queue: Box::new(queue), exists: current.is_some() };
@@ -54,6 +56,17 @@ fn keep_immutable_settings(
         comparison.reject(id, format!("it has mode {}, which cannot be changed", old.mode()), hint);
     }
     (new.mode, new.start) = (old.mode.clone(), old.start.clone());
+}
+
+/// An update keeps the options that it omits. Only those that are set are removed, so that the request also suits a
+/// broker without options.
+fn remove_undeclared_options(current: &QueueSpec, queue: &mut QueueSpec) {
+    let (old, new) = (&current.options, &mut queue.options);
+    for (old, new) in [(&old.rate, &mut new.rate), (&old.log_topic, &mut new.log_topic)] {
+        if old.is_some() {
+            new.get_or_insert_default();
+        }
+    }
 }
 
 /// Describes the records that the current settings deliver or dead-letter, but the new ones do not.

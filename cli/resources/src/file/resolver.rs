@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
+use wire::delivery_rate::DeliveryRate;
 use wire::pb;
 
 use super::sections::{
@@ -116,6 +117,7 @@ impl DocumentResolver<'_> {
             dead_letters,
             discard,
             filter,
+            rate,
         } = queue;
         let start = merge_alias(("start", start), ("from", from))?;
         let initial_backoff_ms = merge_alias(
@@ -146,7 +148,9 @@ impl DocumentResolver<'_> {
             filter,
             push: None,
         };
-        self.set.queues.insert(name, QueueSpec { settings, headers: BTreeMap::new(), secret: None });
+        let mut options = pb::QueueOptions::default();
+        options.rate = rate.and_then(|limit| limit.0).map(|rate| rate.to_string());
+        self.set.queues.insert(name, QueueSpec { settings, options, headers: BTreeMap::new(), secret: None });
         Ok(())
     }
 
@@ -158,7 +162,7 @@ impl DocumentResolver<'_> {
             secret,
             headers,
             batch,
-            rate,
+            log_topic,
             timeout_ms,
             max_in_flight,
             connect_timeout_ms,
@@ -171,6 +175,10 @@ impl DocumentResolver<'_> {
         if url.starts_with("topic:") && secret.is_some() {
             return Err("a route has no signing secret".to_owned());
         }
+        let log_topic = log_topic.filter(|topic| !topic.is_empty());
+        if url.starts_with("topic:") && log_topic.is_some() {
+            return Err("a route has no log topic".to_owned());
+        }
         let headers = self.read_headers(headers)?;
         let secret = secret.map(|source| self.read_secret(&source)).transpose()?;
         let (secret, is_plain) = secret.as_ref().map(signing_secret::encode).transpose()?.unzip();
@@ -181,7 +189,10 @@ impl DocumentResolver<'_> {
             ));
         }
         let queue = self.set.queues.entry(name).or_default();
-        (queue.headers, queue.secret) = (headers, secret);
+        (queue.headers, queue.secret, queue.options.log_topic) = (headers, secret, log_topic);
+        // Every broker supports a rate per second in the push settings.
+        let rate = queue.rate_limit().and_then(DeliveryRate::as_per_second);
+        queue.options.rate.take_if(|_| rate.is_some());
         queue.settings.push = Some(pb::PushSettings {
             url: Some(url),
             batch,

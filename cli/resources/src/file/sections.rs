@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use serde_json::{Map, Value, json};
 
 use super::values::{
-    ByteCount, ExternalText, FileValue, HeaderValue, LocatedValue, Milliseconds, Permission, TopicSettings,
-    unknown_key,
+    ByteCount, ExternalText, FileValue, HeaderValue, LocatedValue, Milliseconds, Permission, RateLimit,
+    TopicSettings, unknown_key,
 };
 use super::yaml_node::{LineError, Node};
 
@@ -156,6 +156,8 @@ sections! {
         discard: bool,
         /// Delivers only the records that match this expression.
         filter: Option<String>,
+        /// The limit on deliveries, or on the requests of a webhook: a number per second, `100/m` or `500/h`. 0 means unlimited.
+        rate: Option<RateLimit>,
     }
 
     SubscriptionSection ["name", "topics"] including queue: QueueSection {
@@ -169,8 +171,8 @@ sections! {
         headers: BTreeMap<String, HeaderValue>,
         /// The maximum number of records per request.
         batch: Option<u32>,
-        /// The maximum number of requests per second. 0 means unlimited.
-        rate: Option<u32>,
+        /// The topic to which a webhook writes its delivery attempts.
+        log_topic: Option<String>,
         /// The request timeout.
         timeout_ms: Option<Milliseconds<u32>>,
         /// The maximum number of concurrent requests. 0 adapts to the endpoint.

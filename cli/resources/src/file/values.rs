@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 use serde_json::{Map, Value, json};
+use wire::delivery_rate::DeliveryRate;
 use wire::units;
 
 use super::yaml_node::{LineError, Node, NodeValue};
@@ -33,6 +34,8 @@ pub(super) trait FileValue: Sized {
 pub(super) struct LocatedValue<T>(pub(super) T, pub(super) usize);
 pub(super) struct Milliseconds<T>(pub(super) T);
 pub(super) struct ByteCount(pub(super) u64);
+/// `None` means unlimited.
+pub(super) struct RateLimit(pub(super) Option<DeliveryRate>);
 pub(super) struct Permission(pub(super) String);
 #[derive(Default)]
 pub(super) struct TopicSettings(pub(super) BTreeMap<String, String>);
@@ -123,6 +126,8 @@ scalars! {
         |text| parse_millis(text).map(Milliseconds);
     ByteCount: {"type": ["integer", "string"]}, "bytes or a size such as 10MiB",
         |text| units::parse_size(text).map(ByteCount);
+    RateLimit: {"type": ["integer", "string"], "minimum": 0}, "an integer per second, or a rate such as 100/m or 500/h",
+        |text| DeliveryRate::parse(text).ok().filter(|_| !text.trim().is_empty()).map(RateLimit);
 }
 
 fn parse_millis<T: TryFrom<u128>>(text: &str) -> Option<T> {

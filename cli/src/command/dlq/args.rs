@@ -1,5 +1,6 @@
 //! Command-line arguments of `dlq`.
 
+use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand, ValueEnum};
 use clap_complete::ArgValueCompleter;
 use wire::place::LogPosition;
@@ -45,7 +46,10 @@ pub(crate) enum DlqCommand {
     },
     /// Redrive dead letters: write them back to their source topics to be processed again
     #[command(
-        after_help = "Example: altair-cli dlq redrive orders.dlq --reason attempts --from @-1h --dry-run"
+        after_help = "With --queue, other queues and subscriptions skip the redriven records, and a webhook gets the \
+             original webhook-id. Without it, every reader of the source topics gets them again. Consumer groups \
+             always do.\n\
+             Example: altair-cli dlq redrive orders.dlq --queue billing --reason attempts --from @-1h --dry-run"
     )]
     Redrive(DlqRedriveOrDropArgs),
     /// Permanently drop dead letters
@@ -67,6 +71,10 @@ pub(crate) enum DeadLetterReason {
 /// Filters that select dead letters. A dead letter must match all given filters.
 #[derive(Debug, Clone, Default, PartialEq, Args)]
 pub(crate) struct DeadLetterFilter {
+    /// Only records dead-lettered by this queue or subscription
+    #[arg(long, value_name = "QUEUE", value_parser = NonEmptyStringValueParser::new())]
+    #[arg(add = ArgValueCompleter::new(completion_candidates::groups))]
+    pub(crate) queue: Option<String>,
     /// Only records dead-lettered for this reason
     #[arg(long, value_enum)]
     pub(crate) reason: Option<DeadLetterReason>,

@@ -69,7 +69,7 @@ async fn list(
 ) -> Result<(), CommandFailure> {
     let (found, is_complete) = fetch_dead_letters(context, topic, filter, count).await?;
     let view = CommandOutput::list(&DEAD_LETTERS, found.iter().map(dead_letter_row).collect());
-    context.out.show(with_list_note(view, topic, found.len(), is_complete))
+    context.out.show(with_list_note(view, topic, &found, is_complete))
 }
 
 async fn inspect(
@@ -89,16 +89,26 @@ async fn inspect(
     }
     let text = found.iter().map(format_dead_letter).collect::<Vec<_>>().join("\n\n");
     let view = CommandOutput::list(&DEAD_LETTERS, rows).detail(text);
-    context.out.show(with_list_note(view, topic, found.len(), is_complete))
+    context.out.show(with_list_note(view, topic, &found, is_complete))
 }
 
-fn with_list_note(view: CommandOutput, topic: &str, count: usize, is_complete: bool) -> CommandOutput {
-    match (count, is_complete) {
-        (0, _) => view.note(format!("no matching dead letters in {topic}")),
-        (_, true) => view.note(format!("next: altair-cli dlq redrive {topic} --dry-run")),
+fn with_list_note(
+    view: CommandOutput,
+    topic: &str,
+    found: &[pb::DeadLetter],
+    is_complete: bool,
+) -> CommandOutput {
+    match (found.first(), is_complete) {
+        (None, _) => view.note(format!("no matching dead letters in {topic}")),
+        (Some(first), true) => {
+            view.note(match shell_quote(&first.queue).filter(|_| !first.queue.is_empty()) {
+                Some(queue) => format!("next: altair-cli dlq redrive {topic} --queue {queue} --dry-run"),
+                None => format!("next: altair-cli dlq redrive {topic} --dry-run"),
+            })
+        }
         (_, false) => view.note(format!(
             "more than {} dead letters match: increase -n to see more",
-            format_count(count as u64)
+            format_count(found.len() as u64)
         )),
     }
 }
@@ -119,7 +129,7 @@ async fn fetch_dead_letters(
         // Request one extra entry to detect whether there are more. Brokers cannot filter by ID, so that is
         // done here.
         let limit = if filter.ids.is_empty() { (count - found.len()).saturating_add(1) } else { PAGE_SIZE };
-        let request = pb::ListDeadLettersRequest {
+        let selection = pb::ListDeadLettersRequest {
             topic: topic.to_owned(),
             reason: filter.reason.map(value_syntax::value_name).unwrap_or_default(),
             key: filter.key.clone().map(Into::into),
@@ -128,8 +138,10 @@ async fn fetch_dead_letters(
             limit: u32::try_from(limit.min(PAGE_SIZE)).unwrap_or(u32::MAX),
             after,
         };
-        let response =
-            queues.list_dead_letters(context.log_request("Queues/ListDeadLetters", request)).await?;
+        let mut request = pb::FindDeadLettersRequest::default();
+        (request.selection, request.queue) = (Some(selection), filter.queue.clone().unwrap_or_default());
+        let request = context.log_request("Queues/FindDeadLetters", request);
+        let response = queues.find_dead_letters(request).await?.page.unwrap_or_default();
         let dead_letters = response.letters.into_iter();
         found.extend(
             dead_letters
@@ -152,7 +164,7 @@ async fn redrive_or_drop(
 ) -> Result<(), CommandFailure> {
     let queues = context.client()?.queues();
     let (from_ms, until_ms) = resolve_time_range(context, &args.which).await?;
-    let preview = pb::SettleDeadLettersRequest {
+    let selection = pb::SettleDeadLettersRequest {
         topic: args.topic.clone(),
         reason: args.which.reason.map(value_syntax::value_name).unwrap_or_default(),
         key: args.which.key.clone().map(Into::into),
@@ -162,19 +174,29 @@ async fn redrive_or_drop(
         redrive,
         dry_run: true,
     };
-    let request = context.log_request("Queues/SettleDeadLetters", preview.clone());
-    let mut dead_letters = queues.settle_dead_letters(request).await?.letters;
+    let request = |dry_run: bool| {
+        let mut request = pb::ResolveDeadLettersRequest::default();
+        request.selection = Some(pb::SettleDeadLettersRequest { dry_run, ..selection.clone() });
+        request.queue = args.which.queue.clone().unwrap_or_default();
+        context.log_request("Queues/ResolveDeadLetters", request)
+    };
+    let preview = queues.resolve_dead_letters(request(true)).await?;
+    let mut dead_letters = preview.letters;
+    stderr_messages::warn(&preview.warnings);
+    let shows_advice = context.out.is_human_readable() || !preview.warnings.is_empty();
+    if redrive && dead_letters > 0 && args.which.queue.is_none() && shows_advice {
+        stderr_messages::note(
+            "every reader of the source topics gets these records again; to redrive to one queue or \
+             subscription, pass --queue",
+        );
+    }
     if !args.dry_run && dead_letters > 0 {
-        let selection = format!("{} of {}", pluralize(dead_letters, "dead letter"), args.topic);
-        let question = if redrive {
-            format!("redrive {selection} to their source topics")
-        } else {
-            format!("drop {selection}")
-        };
+        let question = confirmation_question(args, redrive, dead_letters);
         stderr_messages::confirm(&question, args.yes, "use --dry-run to only count them")?;
-        let request = pb::SettleDeadLettersRequest { dry_run: false, ..preview };
-        let request = context.log_request("Queues/SettleDeadLetters", request);
-        dead_letters = queues.settle_dead_letters(request).await?.letters;
+        let mut response = queues.resolve_dead_letters(request(false)).await?;
+        response.warnings.retain(|warning| !preview.warnings.contains(warning));
+        stderr_messages::warn(&response.warnings);
+        dead_letters = response.letters;
     }
     let outcome = match (args.dry_run, redrive) {
         (true, true) => "would be written again",
@@ -190,6 +212,15 @@ async fn redrive_or_drop(
         args.dry_run,
         next,
     ))
+}
+
+fn confirmation_question(args: &DlqRedriveOrDropArgs, redrive: bool, count: u64) -> String {
+    let selection = format!("{} of {}", pluralize(count, "dead letter"), args.topic);
+    match (redrive, &args.which.queue) {
+        (true, Some(queue)) => format!("redrive {selection} to {queue}"),
+        (true, None) => format!("redrive {selection} to their source topics"),
+        (false, _) => format!("drop {selection}"),
+    }
 }
 
 /// Resolves `--from` and `--until` to Unix time in milliseconds. 0 means unbounded.

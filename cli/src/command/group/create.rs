@@ -8,6 +8,7 @@ use wire::pb::reset_offsets_request::To;
 use wire::topic_pattern::TopicPattern;
 
 use super::super::queue::delivery_policy_args::DeliveryPolicyArgs;
+use super::super::queue::extended_properties::ExtendedQueueProperties;
 use super::super::queue::lookups::missing_topics_note;
 use super::super::queue::output_format as queue;
 use super::args::{GroupCreateArgs, GroupMode, NewGroupStartPosition};
@@ -49,12 +50,14 @@ async fn create_queue(context: &CommandContext, args: &GroupCreateArgs) -> Resul
         lease_ms: args.lease.map(millis),
         ..args.rules.settings()
     };
-    let request =
-        pb::CreateQueueRequest { name: args.name.clone(), settings: Some(settings), dry_run: args.dry_run };
-    let description =
-        name_conflict::create_queue(context, context.log_request("Queues/CreateQueue", request)).await?;
+    let mut request = pb::PutQueueRequest::default();
+    (request.name, request.exists, request.dry_run) = (args.name.clone(), false, args.dry_run);
+    (request.settings, request.options) = (Some(settings), args.rules.options());
+    let details =
+        name_conflict::create_queue(context, context.log_request("Queues/PutQueue", request)).await?;
+    let (description, extended) = ExtendedQueueProperties::split(details);
     stderr_messages::warn(&description.warnings);
-    Ok(Row::from_json(&GROUPS, queue::summary_json(&description)))
+    Ok(extended.add_settings(Row::from_json(&GROUPS, queue::summary_json(&description))))
 }
 
 /// Creates a consumer group by committing its initial offsets. Its members choose their own subscriptions
@@ -103,7 +106,7 @@ fn reject_queue_flags(args: &GroupCreateArgs) -> Result<(), CommandFailure> {
         return Ok(());
     }
     Err(CommandFailure::usage(
-        "a consumer group (--mode stream) does not support leases, retries, dead letters or filters: its \
+        "a consumer group (--mode stream) does not support leases, retries, dead letters, filters or rates: its \
          members only commit offsets",
         "use --mode queue, or pass only --topic and --from",
     ))

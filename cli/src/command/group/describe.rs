@@ -25,13 +25,14 @@ pub(super) async fn run(
 ) -> Result<(), CommandFailure> {
     let by_mode = scope.resolve(context, names).await?;
     let streams = describe_groups(context, by_mode.streams).await?;
-    let queues = describe_queues(context, &by_mode.queues).await?;
+    let (queues, extended) = describe_queues(context, &by_mode.queues).await?;
     let set_by = SetBy::for_queues(context, &queues).await?;
     let mut sections: Vec<String> = streams.iter().map(format_group).collect();
     let mut rows = Vec::with_capacity(queues.len());
-    for (description, members) in queues.iter().zip(list_queue_members(context, &queues).await?) {
+    let members = list_queue_members(context, &queues).await?;
+    for ((description, extended), members) in queues.iter().zip(&extended).zip(members) {
         let members: Vec<Value> = members.iter().flatten().map(queue_member_json).collect();
-        sections.push(set_by.add_to_text(&description.name, queue::format_queue(description)));
+        sections.push(set_by.add_to_text(&description.name, queue::format_queue(description, extended)));
         if !members.is_empty() {
             let to_row = |member: &Value| Row::from_json(&QUEUE_MEMBERS, member.clone());
             let table = render(&QUEUE_MEMBERS, &members.iter().map(to_row).collect::<Vec<_>>(), false);
@@ -39,7 +40,9 @@ pub(super) async fn run(
         }
         let mut json = queue::queue_json(description);
         merge_json(&mut json, json!({ "member_count": members.len(), "members": members }));
-        rows.push(set_by.add_to_row(&GROUPS, Row::from_json(&GROUPS, json)));
+        rows.push(
+            set_by.add_to_row(&GROUPS, extended.add_settings_and_status(Row::from_json(&GROUPS, json))),
+        );
     }
     let (details, queues) = (sections.join("\n\n"), rows);
     context.out.show(

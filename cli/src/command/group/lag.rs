@@ -23,7 +23,7 @@ pub(super) async fn run(
         GroupNamesByMode::lookup(context, names).await?
     };
     let groups = describe_groups(context, by_mode.streams).await?;
-    let queues = describe_queues(context, &by_mode.queues).await?;
+    let (queues, _) = describe_queues(context, &by_mode.queues).await?;
     let view = if partitions {
         let queues = queues.iter().map(to_group_description).collect::<Vec<_>>();
         CommandOutput::list(&PARTITION_LAGS, groups.iter().chain(&queues).flat_map(partition_rows).collect())

@@ -20,6 +20,7 @@ pub(crate) use self::group_kind_lookup::GroupScope;
 use self::output_format::{DELETED_OFFSETS, GROUPS, LAGS, PARTITION_LAGS, SEEKS, group_row};
 use self::queue_members::{list_queue_members, with_member_count};
 use super::format_helpers::warn_if_stale;
+use super::queue::extended_properties::ExtendedQueueProperties;
 use super::queue::output_format as queue;
 use super::set_by::SetBy;
 use crate::context::CommandContext;
@@ -109,7 +110,9 @@ async fn queue_rows(
     let members = list_queue_members(context, queues).await?;
     let set_by = SetBy::for_queues(context, queues).await?;
     let rows = queues.iter().zip(members).map(|(description, members)| {
-        Row::from_json(&GROUPS, with_member_count(queue::summary_json(description), members.as_deref()))
+        let json = with_member_count(queue::summary_json(description), members.as_deref());
+        ExtendedQueueProperties::new(description, set_by.queue_options(&description.name))
+            .add_settings(Row::from_json(&GROUPS, json))
     });
     Ok(rows.map(|row| set_by.add_to_row(&GROUPS, row)).collect())
 }

@@ -11,9 +11,9 @@ use crate::exit_codes::CommandFailure;
 /// Creates a queue, webhook or route.
 pub(crate) async fn create_queue(
     context: &CommandContext,
-    request: pb::CreateQueueRequest,
-) -> Result<pb::QueueDescription, CommandFailure> {
-    match context.client()?.queues().create_queue(request.clone()).await {
+    request: pb::PutQueueRequest,
+) -> Result<pb::QueueDetails, CommandFailure> {
+    match Box::pin(context.client()?.queues().put_queue(request.clone())).await {
         Ok(queue) => Ok(queue),
         Err(error) => {
             check_same_kind(context, &request.name, request.settings.as_ref(), &error.clone().into_api())

@@ -45,10 +45,11 @@ kind! {
     paused_ms: "number or null", "queue: time when it was paused";
     leased_records: "number", "queue: records in flight (leased to workers)";
     waiting_records: "number", "queue: failed or released records awaiting redelivery";
+    suspect_records: "number", "queue: crash suspects that wait for a worker to run them alone";
     dead_letters: "number or null", "queue: dead letters that have not been redriven or dropped";
     settings: "object",
         "queue: start, lease_ms, max_attempts, backoff_initial_ms, backoff_max_ms, ttl_ms, \
-             dead_letter_topic, discard, filter";
+             dead_letter_topic, discard, filter; in create, update, list and describe also rate and log_topic";
     endpoint: "object or null", "queue: the webhook endpoint, as in sub describe";
     deleted: "boolean", "delete: true if the group was deleted";
     dry_run: "boolean", "true if nothing was changed";

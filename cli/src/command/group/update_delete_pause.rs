@@ -3,6 +3,7 @@
 use serde_json::json;
 use wire::pb;
 
+use super::super::queue::extended_properties::ExtendedQueueProperties;
 use super::super::queue::output_format as queue;
 use super::args::QueueUpdateArgs;
 use super::group_kind_lookup::{GroupScope, reject_subscriptions};
@@ -19,18 +20,21 @@ pub(super) async fn update(context: &CommandContext, args: &QueueUpdateArgs) -> 
         lease_ms: args.lease.map(millis),
         ..args.rules.settings()
     };
-    if settings == pb::QueueSettings::default() {
+    let options = args.rules.options();
+    if settings == pb::QueueSettings::default() && options.is_none() {
         return Err(CommandFailure::usage(
             "no changes specified",
             "for example --lease 1m or --max-attempts 5",
         ));
     }
-    let request =
-        pb::UpdateQueueRequest { name: args.name.clone(), settings: Some(settings), dry_run: args.dry_run };
+    let mut request = pb::PutQueueRequest::default();
+    (request.name, request.exists, request.dry_run) = (args.name.clone(), true, args.dry_run);
+    (request.settings, request.options) = (Some(settings), options);
     let admin = context.client()?.queues();
-    let described = admin.update_queue(context.log_request("Queues/UpdateQueue", request)).await?;
+    let details = Box::pin(admin.put_queue(context.log_request("Queues/PutQueue", request))).await?;
+    let (described, extended) = ExtendedQueueProperties::split(details);
     stderr_messages::warn(&described.warnings);
-    let mut row = Row::from_json(&GROUPS, queue::summary_json(&described));
+    let mut row = extended.add_settings(Row::from_json(&GROUPS, queue::summary_json(&described)));
     row.add("dry_run", json!(args.dry_run));
     let next = format!("altair-cli queue describe {}", shell_quote(&args.name).unwrap_or_default());
     context.out.show(CommandOutput::single(&GROUPS, row).suggest_next("changed", args.dry_run, next))

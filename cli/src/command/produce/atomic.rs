@@ -65,6 +65,10 @@ pub(super) async fn run(
 
 fn nothing_written(error: ApiError) -> CommandFailure {
     // The hints for invalid input assume that the earlier records were written.
-    let error = if error.code == ErrorCode::InvalidRecord { error.hint("") } else { error };
+    let error = if error.code == ErrorCode::InvalidRecord {
+        error.hint("correct the input, and run the command again")
+    } else {
+        error
+    };
     CommandFailure::Api(error.reason("no records were written"))
 }

@@ -21,7 +21,7 @@ pub(crate) enum QueueSubcommand {
         mut_arg("mode", restrict_to_queue_modes),
         after_help = "Examples:\n  \
             altair-cli queue create billing --topic orders --max-attempts 5 --dlq orders.dlq\n  \
-            altair-cli queue create shipping --topic orders --mode keyed-queue"
+            altair-cli queue create shipping --topic orders --mode keyed-queue --rate 100/m"
     )]
     Create(Box<GroupCreateArgs>),
     /// List queues, including those of subscriptions
@@ -89,6 +89,32 @@ pub(crate) enum QueueSubcommand {
              billing\n  altair-cli queue jobs billing --state retrying -o json"
     )]
     Jobs(JobsArgs),
+    /// Retry jobs now, or deliver finished ones again. Also works for subscriptions
+    #[command(
+        after_help = "A job that waits for a retry skips the rest of its backoff. A finished job is written to its \
+             topic again: other queues and subscriptions skip the copy, but consumer groups read it. A webhook \
+             gets the original webhook-id. If one position fails, the others are still processed; the exit code \
+             is that of the first error.\n\nExamples:\n  \
+             altair-cli queue retry billing orders/3@4711\n  \
+             altair-cli queue retry billing orders/3@4711 orders/0@12 --unfinished-only"
+    )]
+    Retry {
+        #[command(flatten)]
+        jobs: JobSelectionArgs,
+        /// Do not deliver finished jobs again
+        #[arg(long)]
+        unfinished_only: bool,
+    },
+    /// Cancel jobs so that they are not delivered again. Also works for subscriptions
+    #[command(
+        after_help = "The records remain in the topic and are not dead-lettered. A worker that is running one of the \
+             jobs loses its lease. If one position fails, the others are still processed; the exit code is \
+             that of the first error.\nExample: altair-cli queue cancel billing orders/3@4711"
+    )]
+    Cancel {
+        #[command(flatten)]
+        jobs: JobSelectionArgs,
+    },
     /// Acknowledge records so that they are not delivered again
     #[command(
         after_help = "A LEASE is the token returned with a record, for example orders/3@4711:1f000000025e6c1a2b. \
@@ -189,14 +215,25 @@ pub(crate) struct SettleLeasesArgs {
     pub(crate) leases: Vec<String>,
 }
 
+/// A queue, and the positions of some of its jobs.
+#[derive(Debug, Args)]
+pub(crate) struct JobSelectionArgs {
+    /// Queue ID, or name of a subscription
+    #[arg(add = ArgValueCompleter::new(completion_candidates::groups))]
+    pub(crate) name: String,
+    /// Positions of up to 1,000 records, as listed by `queue jobs`, such as orders/3@4711
+    #[arg(required = true, value_name = "RECORD")]
+    pub(crate) positions: Vec<String>,
+}
+
 /// Arguments of `queue jobs`.
 #[derive(Debug, Args)]
 pub(crate) struct JobsArgs {
     /// Queue ID
     #[arg(add = ArgValueCompleter::new(completion_candidates::groups))]
     pub(crate) name: String,
-    /// List only the jobs in this state
-    #[arg(long, value_parser = ["running", "retrying", "suspect", "blocked"])]
+    /// List only the jobs in this state. Jobs that were never delivered are listed only with `waiting`
+    #[arg(long, value_parser = ["waiting", "running", "retrying", "suspect", "blocked"])]
     pub(crate) state: Option<String>,
     /// Maximum number of jobs to list
     #[arg(short = 'n', long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]

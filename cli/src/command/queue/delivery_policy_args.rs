@@ -4,13 +4,14 @@ use std::time::Duration;
 
 use clap::Args;
 use clap_complete::ArgValueCompleter;
+use wire::delivery_rate::DeliveryRate;
 use wire::pb;
 use wire::topic_name::DISCARD_DEAD_LETTERS;
 
 use crate::completion_candidates;
 use crate::value_syntax;
 
-/// Flags for retries, dead-lettering, expiry and filtering.
+/// Flags for retries, dead-lettering, expiry, filtering and rate limiting.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Args)]
 pub(crate) struct DeliveryPolicyArgs {
     /// Dead-letter a record to the --dlq topic after this many failed attempts; 0 means unlimited attempts
@@ -35,13 +36,17 @@ pub(crate) struct DeliveryPolicyArgs {
     /// "order-*"'; '' means all
     #[arg(long, value_name = "FILTER")]
     pub(crate) filter: Option<String>,
+    /// Rate limit across all workers and brokers, for example 10 (per second), 100/m or 500/h; none or 0 means
+    /// unlimited. It counts deliveries including retries, or the requests of a webhook [default: none]
+    #[arg(long, value_name = "RATE")]
+    pub(crate) rate: Option<RateLimitArg>,
 }
 
 impl DeliveryPolicyArgs {
     /// Converts the flags to request settings. Omitted flags stay unset, so the broker keeps the current or
     /// default value.
     pub(crate) fn settings(&self) -> pb::QueueSettings {
-        let Self { max_attempts, dlq, discard, backoff, ttl, filter } = self;
+        let Self { max_attempts, dlq, discard, backoff, ttl, filter, rate: _ } = self;
         pb::QueueSettings {
             max_attempts: *max_attempts,
             dead_letters: discard.then(|| DISCARD_DEAD_LETTERS.to_owned()).or_else(|| dlq.clone()),
@@ -55,6 +60,45 @@ impl DeliveryPolicyArgs {
             lease_ms: None,
             push: None,
         }
+    }
+
+    /// Converts the remaining flags of a queue to request options. Returns `None` if all are omitted.
+    pub(crate) fn options(&self) -> Option<pb::QueueOptions> {
+        queue_options(self.rate, None)
+    }
+
+    /// Returns `--rate` if the `PushSettings` of a subscription can express it. Every broker supports that form.
+    pub(crate) fn requests_per_second(&self) -> Option<u32> {
+        self.rate?.0.map_or(Some(0), DeliveryRate::as_per_second)
+    }
+
+    /// Like [`Self::options`], but without a rate that [`Self::requests_per_second`] returns.
+    pub(crate) fn subscription_options(&self, log_topic: Option<&str>) -> Option<pb::QueueOptions> {
+        queue_options(self.rate.filter(|_| self.requests_per_second().is_none()), log_topic)
+    }
+}
+
+/// In the options, an empty string removes a setting.
+fn queue_options(rate: Option<RateLimitArg>, log_topic: Option<&str>) -> Option<pb::QueueOptions> {
+    let mut options = pb::QueueOptions::default();
+    options.rate = rate.map(|limit| limit.0.map(|rate| rate.to_string()).unwrap_or_default());
+    options.log_topic = log_topic.map(|topic| if topic == "none" { String::new() } else { topic.to_owned() });
+    (rate.is_some() || log_topic.is_some()).then_some(options)
+}
+
+/// The value of `--rate`. `None` means unlimited.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct RateLimitArg(Option<DeliveryRate>);
+
+impl std::str::FromStr for RateLimitArg {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        // An unset shell variable must not remove a limit.
+        if text.trim().is_empty() {
+            return Err("no rate specified; for example 10, 100/m or none".to_owned());
+        }
+        DeliveryRate::parse(text).map(Self)
     }
 }
 
@@ -102,6 +146,19 @@ mod tests {
         for invalid in ["", "..", "10m..1s", "1s..soon", "1..2..3"] {
             assert!(backoff(invalid).is_err(), "{invalid}");
         }
+    }
+
+    #[test]
+    fn subscription_uses_the_rate_option_only_if_the_period_is_not_a_second() {
+        for (text, option, per_second) in
+            [("10", "10/s", Some(10)), ("none", "", Some(0)), ("9/min", "9/m", None)]
+        {
+            let rules = DeliveryPolicyArgs { rate: text.parse().ok(), ..DeliveryPolicyArgs::default() };
+            assert_eq!(rules.options().unwrap().rate.as_deref(), Some(option));
+            assert_eq!(rules.requests_per_second(), per_second);
+            assert_eq!(rules.subscription_options(None).is_some(), per_second.is_none());
+        }
+        assert!("".parse::<RateLimitArg>().is_err());
     }
 
     #[test]

@@ -21,9 +21,9 @@ kind! {
         next_delivery_ms "NEXT DELIVERY" Time, worker "WORKER", "VALUE" = format_preview(job.value.as_ref()),
         "LAST ERROR" = escape_line(job.last_error.as_deref().unwrap_or("-")).into_owned()
     ] row(job: &pb::QueueJob)
-    id: "string", "location of the record, as accepted by message trace and --after"
+    id: "string", "location of the record, as accepted by queue retry, queue cancel, message trace and --after"
         = format!("{}/{}@{}", job.topic, job.partition, job.offset);
-    state: "string", "running, retrying, suspect or blocked" = job.state;
+    state: "string", "waiting, running, retrying, suspect or blocked" = job.state;
     attempts: "number", "number of deliveries" = job.attempts;
     failures: "number", "number of deliveries that count toward --max-attempts" = job.failures;
     worker: "string", "ID of the latest worker, or null if it is unknown" = job.worker;
@@ -59,7 +59,10 @@ async fn list(context: &CommandContext, args: &JobsArgs) -> Result<(), CommandFa
         }
     }
     let (is_empty, unavailable) = (rows.is_empty(), Vec::from_iter(unavailable).join(", "));
-    let empty_note = "no matching jobs; records are listed from their first delivery";
+    let empty_note = match args.state {
+        Some(_) => "no matching jobs",
+        None => "no matching jobs; list the records that were never delivered with --state waiting",
+    };
     context.out.show(
         CommandOutput::list(&QUEUE_JOB, rows).note_if(is_empty && unavailable.is_empty(), empty_note),
     )?;

@@ -4,10 +4,11 @@ use futures::{StreamExt, TryStreamExt};
 use wire::pb;
 use wire::topic_pattern::TopicPattern;
 
+use super::extended_properties::ExtendedQueueProperties;
 use crate::context::CommandContext;
 use crate::exit_codes::CommandFailure;
 
-/// Maximum number of concurrent `DescribeQueue` requests. Each one queries the leaders of the queue's
+/// Maximum number of concurrent `GetQueue` requests. Each one queries the leaders of the queue's
 /// partitions.
 const MAX_CONCURRENT_DESCRIBES: usize = 16;
 
@@ -38,12 +39,13 @@ pub(crate) async fn missing_topics_note(context: &CommandContext, topics: &[Stri
 pub(crate) async fn describe_queues(
     context: &CommandContext,
     names: &[String],
-) -> Result<Vec<pb::QueueDescription>, CommandFailure> {
+) -> Result<(Vec<pb::QueueDescription>, Vec<ExtendedQueueProperties>), CommandFailure> {
     let queues = &context.client()?.queues();
     let describe = |name: &String| {
-        let request =
-            context.log_request("Queues/DescribeQueue", pb::DescribeQueueRequest { name: name.clone() });
-        async move { Ok(queues.describe_queue(request).await?) }
+        let mut request = pb::GetQueueRequest::default();
+        request.name.clone_from(name);
+        let request = context.log_request("Queues/GetQueue", request);
+        async move { Ok(ExtendedQueueProperties::split(queues.get_queue(request).await?)) }
     };
     futures::stream::iter(names.iter().map(describe)).buffered(MAX_CONCURRENT_DESCRIBES).try_collect().await
 }

@@ -3,6 +3,8 @@
 
 pub(crate) mod args;
 pub(crate) mod delivery_policy_args;
+pub(crate) mod extended_properties;
+mod job_actions;
 mod jobs;
 pub(crate) mod lookups;
 pub(crate) mod output_format;
@@ -30,6 +32,10 @@ pub(crate) async fn run(context: &CommandContext, command: QueueSubcommand) -> R
         QueueSubcommand::Resume { names } => GroupSubcommand::Resume { names },
         QueueSubcommand::Receive(args) => return receive::run(context, &args).await,
         QueueSubcommand::Jobs(args) => return jobs::run(context, &args).await,
+        QueueSubcommand::Retry { jobs, unfinished_only } => {
+            return Box::pin(job_actions::retry(context, jobs, unfinished_only)).await;
+        }
+        QueueSubcommand::Cancel { jobs } => return Box::pin(job_actions::cancel(context, jobs)).await,
         QueueSubcommand::Ack { leases } => return settle(leases, Outcome::Done(true)).await,
         QueueSubcommand::Release { leases, after } => {
             return settle(leases, Outcome::ReleaseAfterMs(u64::from(millis(after)))).await;

@@ -8,6 +8,7 @@ use wire::pb;
 use wire::topic_name::DISCARD_DEAD_LETTERS;
 
 use super::super::format_helpers::{format_record_count, format_time_lag, non_empty, nonzero_time};
+use super::extended_properties::ExtendedQueueProperties;
 use crate::output::{Row, display_limit, kind, merge_json, render};
 use crate::terminal_escaping;
 use crate::value_syntax::{format_duration_ms, pluralize, time_text};
@@ -177,7 +178,7 @@ fn format_response(attempt: &pb::DeliveryAttempt) -> String {
 }
 
 /// Formats the full description of a queue for `group describe` and `sub describe`.
-pub(crate) fn format_queue(queue: &pb::QueueDescription) -> String {
+pub(crate) fn format_queue(queue: &pb::QueueDescription, extended: &ExtendedQueueProperties) -> String {
     let settings = queue.settings.clone().unwrap_or_default();
     let mut output = format!("name {}   delivery mode {}   state {}", queue.name, mode(queue), state(queue));
     // Writing to a String cannot fail.
@@ -199,7 +200,10 @@ pub(crate) fn format_queue(queue: &pb::QueueDescription) -> String {
         dead_letter_count(queue)
             .map_or_else(|| "? dead letters".to_owned(), |count| pluralize(count, "dead letter"))
     );
-    write_settings(&mut output, &settings);
+    if extended.suspects > 0 {
+        let _ = write!(output, ", {}", pluralize(extended.suspects, "crash suspect"));
+    }
+    write_settings(&mut output, &settings, extended);
     if let Some(push) = &settings.push {
         write_endpoint(&mut output, push, queue.endpoint.as_ref(), !queue.paused.is_empty());
     }
@@ -220,7 +224,7 @@ pub(crate) fn format_queue(queue: &pb::QueueDescription) -> String {
     output
 }
 
-fn write_settings(output: &mut String, settings: &pb::QueueSettings) {
+fn write_settings(output: &mut String, settings: &pb::QueueSettings, extended: &ExtendedQueueProperties) {
     let pb::QueueSettings {
         topics: _,
         mode: _,
@@ -250,6 +254,8 @@ fn write_settings(output: &mut String, settings: &pb::QueueSettings) {
         ("dead-letter topic", configured(&dead_letter_topic(settings))),
         ("dead letters", discards(settings).then(|| "discarded".to_owned())),
         ("filter", configured(filter)),
+        ("rate limit", configured(&extended.rate)),
+        ("log topic", configured(&extended.log_topic)),
     ];
     for (name, value) in lines {
         if let Some(value) = value {
@@ -268,7 +274,7 @@ fn write_endpoint(
         url,
         headers,
         batch,
-        rate,
+        rate: _,
         timeout_ms,
         only_these_headers: _,
         max_in_flight,
@@ -283,9 +289,6 @@ fn write_endpoint(
     }
     if let Some(batch) = batch.filter(|batch| *batch > 1) {
         let _ = write!(output, "\n  records per request: up to {batch}");
-    }
-    if let Some(rate) = rate.filter(|rate| *rate > 0) {
-        let _ = write!(output, "\n  rate limit: {rate} requests per second");
     }
     if let Some(ms) = *timeout_ms {
         let _ = write!(output, "\n  request timeout: {}", format_duration_ms(u64::from(ms)));
@@ -413,10 +416,23 @@ pub(crate) mod tests {
         }
     }
 
+    fn describe(queue: &pb::QueueDescription) -> String {
+        format_queue(queue, &ExtendedQueueProperties::new(queue, None))
+    }
+
+    #[test]
+    fn describe_shows_the_rate_the_log_topic_and_suspects() {
+        assert!(describe(&sample_queue()).contains("  rate limit: 50/s\n"));
+        let extended =
+            ExtendedQueueProperties { rate: Some("9/m".into()), log_topic: Some("log".into()), suspects: 10 };
+        let text = format_queue(&sample_queue(), &extended);
+        assert!(text.contains(", 10 crash suspects\n") && text.contains("9/m\n  log topic: log\n"), "{text}");
+    }
+
     #[test]
     fn describe_shows_queue_status_and_endpoint_health() {
         let mut queue = sample_queue();
-        let text = format_queue(&queue);
+        let text = describe(&queue);
         for part in [
             "name billing   delivery mode keyed-queue   state paused: the endpoint is gone\ntopics \
              orders,pay.>\nbacklog ? records\n",
@@ -433,20 +449,16 @@ pub(crate) mod tests {
         queue.partitions.pop();
         queue.paused.clear();
         queue.endpoint.as_mut().unwrap().pause_ms = 119_001;
-        assert!(
-            format_queue(&queue).contains("a delay: nothing is sent for 2m\n"),
-            "{}",
-            format_queue(&queue)
-        );
+        assert!(describe(&queue).contains("a delay: nothing is sent for 2m\n"), "{}", describe(&queue));
         let endpoint = queue.endpoint.as_mut().unwrap();
         (endpoint.pause_ms, endpoint.open_since_ms, endpoint.last_fault) = (0, 1_000, "refused".into());
         let failing = "circuit breaker open since 1970-01-01T00:00:01.000Z: the endpoint is failing (refused), and only";
-        assert!(format_queue(&queue).contains(failing), "{}", format_queue(&queue));
+        assert!(describe(&queue).contains(failing), "{}", describe(&queue));
         let endpoint = queue.endpoint.as_mut().unwrap();
         (endpoint.circuit, endpoint.silent_since_ms) = ("closed".into(), 2_000);
         let unresponsive = "the endpoint has not responded since 1970-01-01T00:00:02.000Z (refused)\n";
-        assert!(format_queue(&queue).contains(unresponsive), "{}", format_queue(&queue));
-        let text = format_queue(&queue);
+        assert!(describe(&queue).contains(unresponsive), "{}", describe(&queue));
+        let text = describe(&queue);
         assert!(text.contains("backlog 1,204 records, oldest 41s") && text.contains(" 1 dead letter\n"));
     }
 
@@ -454,7 +466,7 @@ pub(crate) mod tests {
     fn secrets_are_shown_only_if_the_response_contains_them() {
         let mut queue = sample_queue();
         assert!(queue_json(&queue).get("secrets").is_none());
-        assert!(!format_queue(&queue).contains("whsec_"));
+        assert!(!describe(&queue).contains("whsec_"));
         queue.secrets = vec!["whsec_planted".into()];
         assert_eq!(queue_json(&queue)["secrets"][0], "whsec_planted");
     }

@@ -76,7 +76,10 @@ pub(crate) enum SubscriptionCommand {
     )]
     Replay(SubscriptionReplayArgs),
     /// Update a subscription. Omitted settings keep their values; defaults apply only to new subscriptions
-    #[command(after_help = "Example: altair-cli sub update billing --url https://shop.example/new --rate 50")]
+    #[command(
+        after_help = "Examples:\n  altair-cli sub update billing --url https://shop.example/new --rate 50\n  \
+        altair-cli sub update billing --rate 100/m --log-topic deliveries"
+    )]
     Update(Box<SubscriptionUpdateArgs>),
     /// Delete subscriptions. The records in their topics are kept
     #[command(after_help = "Example: altair-cli sub delete billing --dry-run")]
@@ -130,9 +133,9 @@ pub(crate) struct WebhookHttpSettingsArgs {
     /// Send up to this many records per request, as a JSON array [default: 1, the raw record]
     #[arg(long, value_name = "N")]
     pub(crate) batch: Option<u32>,
-    /// Rate limit in requests per second; 0 means as fast as the endpoint allows [default: 0]
-    #[arg(long, value_name = "N")]
-    pub(crate) rate: Option<u32>,
+    /// Write every delivery attempt of a webhook to this topic as JSON; none disables the log [default: none]
+    #[arg(long, value_name = "TOPIC", add = ArgValueCompleter::new(completion_candidates::topics))]
+    pub(crate) log_topic: Option<String>,
     /// Timeout for the endpoint's response [default: 15s]
     #[arg(long, value_name = "DURATION", value_parser = value_syntax::parse_duration)]
     pub(crate) request_timeout: Option<Duration>,

@@ -11,6 +11,7 @@ use wire::pb;
 use self::args::SubscriptionCommand;
 use self::output_format::{SUBSCRIPTIONS, row};
 use super::group::queue_seek;
+use super::queue::extended_properties::ExtendedQueueProperties;
 use super::queue::lookups::describe_queues;
 use super::queue::output_format::{ATTEMPTS, attempt_row, format_queue};
 use super::set_by::SetBy;
@@ -54,13 +55,18 @@ pub(crate) async fn run(
 
 /// Returns one row per subscription, including the state of its endpoint.
 pub(super) async fn all_rows(context: &CommandContext) -> Result<Vec<Row>, CommandFailure> {
-    Ok(describe_matching(context, None).await?.iter().map(row).collect())
+    let (subscriptions, extended) = describe_matching(context, None).await?;
+    Ok(subscriptions.iter().zip(&extended).map(full_row).collect())
+}
+
+fn full_row((subscription, extended): (&pb::QueueDescription, &ExtendedQueueProperties)) -> Row {
+    extended.add_settings_and_status(row(subscription))
 }
 
 async fn describe_matching(
     context: &CommandContext,
     filter: Option<&str>,
-) -> Result<Vec<pb::QueueDescription>, CommandFailure> {
+) -> Result<(Vec<pb::QueueDescription>, Vec<ExtendedQueueProperties>), CommandFailure> {
     let queues = context.client()?.queues();
     let request = pb::ListQueuesRequest { filter: filter.unwrap_or_default().to_owned(), push_only: true };
     let listed = queues.list_queues(context.log_request("Queues/ListQueues", request)).await?.queues;
@@ -70,19 +76,24 @@ async fn describe_matching(
 }
 
 async fn list(context: &CommandContext, filter: Option<&str>) -> Result<(), CommandFailure> {
-    let subscriptions = describe_matching(context, filter).await?;
+    let (subscriptions, extended) = describe_matching(context, filter).await?;
     let set_by = SetBy::for_queues(context, &subscriptions).await?;
-    let rows = subscriptions.iter().map(|queue| set_by.add_to_row(&SUBSCRIPTIONS, row(queue))).collect();
+    let rows = subscriptions.iter().zip(&extended).map(full_row);
+    let rows = rows.map(|row| set_by.add_to_row(&SUBSCRIPTIONS, row)).collect();
     let empty_message = "no subscriptions; next: altair-cli sub create billing --topic orders --url https://shop.example/orders";
     context.out.show(CommandOutput::list(&SUBSCRIPTIONS, rows).note_if_empty(empty_message))
 }
 
 async fn describe(context: &CommandContext, names: &[String]) -> Result<(), CommandFailure> {
-    let subscriptions = describe_queues(context, names).await?;
+    let (subscriptions, extended) = describe_queues(context, names).await?;
     let set_by = SetBy::for_queues(context, &subscriptions).await?;
-    let rows = subscriptions.iter().map(|queue| set_by.add_to_row(&SUBSCRIPTIONS, row(queue))).collect();
-    let format = |queue: &pb::QueueDescription| set_by.add_to_text(&queue.name, format_queue(queue));
-    let details = subscriptions.iter().map(format).collect::<Vec<_>>().join("\n\n");
+    let rows = subscriptions.iter().zip(&extended).map(full_row);
+    let rows = rows.map(|row| set_by.add_to_row(&SUBSCRIPTIONS, row)).collect();
+    let sections = subscriptions
+        .iter()
+        .zip(&extended)
+        .map(|(queue, extended)| set_by.add_to_text(&queue.name, format_queue(queue, extended)));
+    let details = sections.collect::<Vec<_>>().join("\n\n");
     context.out.show(CommandOutput::single_or_list(&SUBSCRIPTIONS, rows).detail(details))
 }
 

@@ -8,6 +8,7 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::pb;
 
+use super::super::queue::extended_properties::ExtendedQueueProperties;
 use super::super::queue::lookups::missing_topics_note;
 use super::args::{
     DeliveryOrderArg, SubscriptionCreateArgs, SubscriptionUpdateArgs, WebhookHttpSettingsArgs,
@@ -35,25 +36,32 @@ pub(super) async fn create(
         topics: args.topics.clone(),
         mode: args.order_by.map(DeliveryOrderArg::mode),
         start: args.from.map(value_syntax::value_name),
-        push: Some(push_settings(destination_url(&args.url, &args.to), &args.requests)?),
+        push: Some(push_settings(
+            destination_url(&args.url, &args.to),
+            args.rules.requests_per_second(),
+            &args.requests,
+        )?),
         ..args.rules.settings()
     };
-    let request =
-        pb::CreateQueueRequest { name: args.name.clone(), settings: Some(settings), dry_run: args.dry_run };
-    context.log_request("Queues/CreateQueue", redact_header_values(&request.settings));
-    let subscription = name_conflict::create_queue(context, request).await?;
+    let options = args.rules.subscription_options(args.requests.log_topic.as_deref());
+    let mut request = pb::PutQueueRequest::default();
+    (request.name, request.exists, request.dry_run) = (args.name.clone(), false, args.dry_run);
+    (request.settings, request.options) = (Some(settings), options);
+    context.log_request("Queues/PutQueue", (redact_header_values(&request.settings), &request.options));
+    let details = name_conflict::create_queue(context, request).await?;
+    let (subscription, extended) = ExtendedQueueProperties::split(details);
     stderr_messages::warn(&subscription.warnings);
     warn_if_settings_ignored(&args.requests, &subscription);
     if let Some(missing) = missing_topics_note(context, &args.topics).await {
         stderr_messages::note(&missing);
     }
+    let mut row = extended.add_settings(changed_row(&subscription));
     if args.dry_run {
-        let mut row = changed_row(&subscription);
         row.add("dry_run", json!(true));
         let note = "nothing was created; run again without --dry-run to apply";
         return context.out.show(CommandOutput::single(&SUBSCRIPTIONS, row).note(note));
     }
-    show_secrets(context, &subscription)
+    show_secrets(context, &subscription, row)
 }
 
 pub(super) async fn update(
@@ -62,14 +70,19 @@ pub(super) async fn update(
 ) -> Result<(), CommandFailure> {
     let push = pb::PushSettings {
         only_these_headers: args.no_headers,
-        ..push_settings(destination_url(&args.url, &args.to), &args.requests)?
+        ..push_settings(
+            destination_url(&args.url, &args.to),
+            args.rules.requests_per_second(),
+            &args.requests,
+        )?
     };
     let settings = pb::QueueSettings {
         topics: args.topics.clone(),
         push: Some(push).filter(|push| *push != pb::PushSettings::default()),
         ..args.rules.settings()
     };
-    if settings == pb::QueueSettings::default() {
+    let options = args.rules.subscription_options(args.requests.log_topic.as_deref());
+    if settings == pb::QueueSettings::default() && options.is_none() {
         return Err(CommandFailure::usage(
             "no changes specified",
             "for example --url, --to, --rate or --max-attempts",
@@ -79,18 +92,20 @@ pub(super) async fn update(
     if args.url.is_none() && args.to.is_none() {
         reject_plain_queue(context, &args.name).await?;
     }
-    let request =
-        pb::UpdateQueueRequest { name: args.name.clone(), settings: Some(settings), dry_run: args.dry_run };
-    context.log_request("Queues/UpdateQueue", redact_header_values(&request.settings));
-    let subscription = context.client()?.queues().update_queue(request).await?;
+    let mut request = pb::PutQueueRequest::default();
+    (request.name, request.exists, request.dry_run) = (args.name.clone(), true, args.dry_run);
+    (request.settings, request.options) = (Some(settings), options);
+    context.log_request("Queues/PutQueue", (redact_header_values(&request.settings), &request.options));
+    let details = Box::pin(context.client()?.queues().put_queue(request)).await?;
+    let (subscription, extended) = ExtendedQueueProperties::split(details);
     stderr_messages::warn(&subscription.warnings);
     warn_if_settings_ignored(&args.requests, &subscription);
-    let mut row = changed_row(&subscription);
-    row.add("dry_run", json!(args.dry_run));
+    let mut row = extended.add_settings(changed_row(&subscription));
     // Setting a webhook URL for the first time also generates a signing secret.
     if !subscription.secrets.is_empty() {
-        return show_secrets(context, &subscription);
+        return show_secrets(context, &subscription, row);
     }
+    row.add("dry_run", json!(args.dry_run));
     let next = format!("altair-cli sub test {}", shell_quote(&args.name).unwrap_or_default());
     context.out.show(CommandOutput::single(&SUBSCRIPTIONS, row).suggest_next("changed", args.dry_run, next))
 }
@@ -118,11 +133,12 @@ fn destination_url(url: &Option<String>, topic: &Option<String>) -> Option<Strin
 
 fn push_settings(
     url: Option<String>,
+    rate: Option<u32>,
     args: &WebhookHttpSettingsArgs,
 ) -> Result<pb::PushSettings, CommandFailure> {
     let WebhookHttpSettingsArgs {
         batch,
-        rate,
+        log_topic: _,
         request_timeout,
         max_in_flight,
         connect_timeout,
@@ -149,12 +165,16 @@ fn push_settings(
 
 /// Prints a subscription with the signing secrets from the response. With `-o value`, prints only the
 /// secrets, for scripts.
-fn show_secrets(context: &CommandContext, subscription: &pb::QueueDescription) -> Result<(), CommandFailure> {
+fn show_secrets(
+    context: &CommandContext,
+    subscription: &pb::QueueDescription,
+    row: Row,
+) -> Result<(), CommandFailure> {
     let name = shell_quote(&subscription.name).unwrap_or_default();
     if subscription.secrets.is_empty() {
         // A route to a topic has no signing secret.
         let next = format!("next: altair-cli sub describe {name}");
-        return context.out.show(CommandOutput::single(&SUBSCRIPTIONS, changed_row(subscription)).note(next));
+        return context.out.show(CommandOutput::single(&SUBSCRIPTIONS, row).note(next));
     }
     match context.chosen_format() {
         Some(OutputFormat::Value) => {
@@ -171,7 +191,7 @@ fn show_secrets(context: &CommandContext, subscription: &pb::QueueDescription) -
     let detail =
         format!("subscription {}\nsigning secret {}", subscription.name, subscription.secrets.join("\n"));
     context.out.show(
-        CommandOutput::single(&SUBSCRIPTIONS, changed_row(subscription))
+        CommandOutput::single(&SUBSCRIPTIONS, row)
             .detail(detail)
             .note("the secret is not shown again: store the secret where the endpoint can read it")
             .note(format!("to verify a request: {SIGNATURE_HELP}"))
@@ -205,7 +225,7 @@ pub(super) async fn rotate_secret(
         pb::RotateSecretRequest { name, overlap_ms: u64::try_from(overlap.as_millis()).unwrap_or(u64::MAX) };
     let queues = context.client()?.queues();
     let subscription = queues.rotate_secret(context.log_request("Queues/RotateSecret", request)).await?;
-    show_secrets(context, &subscription)
+    show_secrets(context, &subscription, changed_row(&subscription))
 }
 
 pub(super) async fn pause(
@@ -277,7 +297,7 @@ mod tests {
             headers: vec!["authorization: planted".into()],
             ..WebhookHttpSettingsArgs::default()
         };
-        let push = push_settings(None, &requests).unwrap();
+        let push = push_settings(None, None, &requests).unwrap();
         assert_eq!(push.headers["authorization"], "planted");
         let settings = Some(pb::QueueSettings { push: Some(push), ..Default::default() });
         let debug_text = format!("{:?}", redact_header_values(&settings));

@@ -23,11 +23,12 @@ kind! {
     lag_ms: "number or null", "age of the oldest undelivered record";
     leased_records: "number", "records in flight";
     waiting_records: "number", "failed records awaiting retry";
+    suspect_records: "number", "crash suspects that wait for a worker to run them alone";
     dead_letters: "number or null",
         "dead letters that have not been redriven or dropped; null if a leader did not respond";
     settings: "object",
         "start, lease_ms, max_attempts, backoff_initial_ms, backoff_max_ms, ttl_ms, dead_letter_topic, \
-             discard, filter";
+             discard, filter; in create, update, list and describe also rate and log_topic";
     endpoint: "object or null",
         "url, headers (names only), batch, rate, timeout_ms, max_in_flight, connect_timeout_ms, \
              probe_every_ms, decode, circuit (closed or open), open_since_ms, unreachable_since_ms, last_fault, \

@@ -24,8 +24,16 @@ const TOPIC_FIELDS: &[&str] = &[
 const ENTRIES: &[(&str, &str, &[&str])] = &[
     ("topics", "name: a", TOPIC_FIELDS),
     ("topics", "name: b", TOPIC_FIELDS),
-    ("queues", "name: q, topics: [a]", &["", "ttl_ms: 5", "discard: true", "dead_letter_topic: b"]),
-    ("subscriptions", "name: s, topics: [a]", &["to: b", "url: u, rate: 3", "url: v, headers: {h: x}"]),
+    (
+        "queues",
+        "name: q, topics: [a]",
+        &["", "ttl_ms: 5", "discard: true", "dead_letter_topic: b", "rate: 2", "rate: 9/min"],
+    ),
+    (
+        "subscriptions",
+        "name: s, topics: [a]",
+        &["to: b", "url: u, rate: 3", "url: v, headers: {h: x}", "url: u, rate: 3/h, log_topic: b"],
+    ),
     (
         "schemas",
         "subject: v",
@@ -140,6 +148,9 @@ fn impossible_and_dangerous_changes_are_rejected() {
         ("topics: [{name: a, protected: true}]", "topics: []", "protected"),
         ("topics: [{name: a}]", "queues: [{name: q, topics: [a]}]", "queue q uses it"),
         ("", "queues: [{name: q, topics: [a], dead_letter_topic: d}]", "not declared"),
+        ("", "subscriptions: [{name: s, topics: [a], url: u, log_topic: l}]", "not declared"),
+        ("topics: [{name: l}]", "subscriptions: [{name: s, topics: [a], url: u, log_topic: l}]", "s uses it"),
+        ("", "subscriptions: [{name: s, topics: [a], url: u, log_topic: a}]", "endless cycle"),
         ("", routes, "endless cycle"),
         (
             "queues: [{name: q, topics: [a], mode: queue}]",

@@ -86,7 +86,12 @@ impl ModelCluster {
             Operation::SetReplicationFactor(factor) => {
                 set.topics.get_mut(&name).unwrap().replication_factor = Some(factor)
             }
-            Operation::PutQueue { queue, exists } => {
+            Operation::PutQueue { mut queue, exists } => {
+                let old = set.queues.get(&name).map(|old| old.options.clone()).unwrap_or_default();
+                let new = &mut queue.options;
+                for (old, new) in [(old.rate, &mut new.rate), (old.log_topic, &mut new.log_topic)] {
+                    *new = new.take().or(old).filter(|value| !value.is_empty());
+                }
                 assert_eq!(set.queues.insert(name, *queue).is_some(), exists)
             }
             Operation::PutUser(user) => {
