@@ -96,6 +96,7 @@ causes! {
     LeaseTooShort: "lease-too-short", Slows, "Processing takes longer than the lease (visibility timeout), so records are redelivered.";
     FlappingMember: "flapping-member", Slows, "A member repeatedly leaves and rejoins, causing rebalances.";
     Quota: "quota", Slows, "Clients are throttled by a quota.";
+    RateLimited: "rate-limited", Slows, "At its rate limit, a queue needs more than an hour to deliver its backlog.";
     SlowDisk: "slow-disk", Slows, "A broker's disk has high fsync latency.";
     LeaderFarAway: "leader-far-away", Slows, "Network latency between a leader and its followers is high.";
     HotKey: "hot-key", Slows, "Most records of a partition have the same key.";
@@ -121,6 +122,7 @@ causes! {
     PeerConnection: "peer-connection", Threatens, "A broker cannot reach another running broker, or brokers of another cluster connect to it.";
     BrokerOverloaded: "broker-overloaded", Threatens, "A broker fails to store records, or is near its limit on connections, cache or write-ahead log.";
     SuspectsWaiting: "suspects-waiting", Threatens, "Crash suspects of a queue keep waiting for a worker that can run them alone.";
+    LogTopicMissing: "log-topic-missing", Threatens, "A webhook's log topic does not exist, so its delivery attempts are not logged.";
     CronOverdue: "cron-overdue", Threatens, "A tick of a cron schedule is more than 30 seconds late.";
     CronSkipped: "cron-skipped", Threatens, "A cron schedule skips ticks, because of an outage or because its topic is missing or rejects the record.";
     CronAhead: "cron-ahead", Threatens, "A cron schedule waits for a distant tick, because the clocks were set back.";

@@ -372,6 +372,26 @@ facts! {
         suspects: u64,
         /// True if workers ask for records, and no partition has any to deliver.
         has_idle_workers: bool,
+        /// The crash suspect that has been delivered more often than any other.
+        top_suspect: Option<CrashSuspect>,
+        /// The rate limit, such as `10/s`.
+        rate: Option<String>,
+        /// True if the rate limit holds records back.
+        is_rate_limited: bool,
+        /// The shortest time in which the rate limit lets the backlog be delivered, in milliseconds.
+        min_drain_ms: u64,
+        /// True if the log topic of a webhook does not exist.
+        is_log_topic_missing: bool,
+    }
+
+    /// A record whose leases keep expiring.
+    CrashSuspect {
+        /// The partition, as `topic/index`.
+        partition: String,
+        /// The record's offset.
+        offset: u64,
+        /// Number of deliveries.
+        attempts: u32,
     }
 
     /// A record that keeps later records with its key from being delivered.

@@ -16,9 +16,9 @@ mod subject;
 
 pub use cause::{Cause, CauseImpact, Certainty, Code};
 pub use cluster_snapshot::{
-    BlockingQueueRecord, Broker, BrokerLiveness, ClientRejection, ConsumerProgress, Disk, Endpoint, Facts,
-    FsyncStats, Group, KeyShare, MembershipChange, MirroredTopic, Partition, Queue, Reader, RejectedRecords,
-    ReplicationStatus, TieringProblem, Transaction, WriteStats,
+    BlockingQueueRecord, Broker, BrokerLiveness, ClientRejection, ConsumerProgress, CrashSuspect, Disk,
+    Endpoint, Facts, FsyncStats, Group, KeyShare, MembershipChange, MirroredTopic, Partition, Queue, Reader,
+    RejectedRecords, ReplicationStatus, TieringProblem, Transaction, WriteStats,
 };
 pub use condition::{ConditionScope, HealthCondition, HealthLevel};
 pub use diagnosis::{Diagnosis, SubjectHealth, SubjectSummary};

@@ -21,7 +21,7 @@ struct DiagnosisTestCase {
     state: Option<String>,
     certainty: Option<String>,
     next: Option<String>,
-    /// Substrings expected in the summary lines or in the text of the first cause.
+    /// Substrings expected in the summary lines or in the text or the effects of the first cause.
     #[serde(default)]
     says: Vec<String>,
     facts: Value,
@@ -51,7 +51,8 @@ fn expected_cause_ranks_first() {
         let diagnosis = explain(&facts, &parse_subject(&situation.explain));
         let others: Vec<&str> = diagnosis.causes.iter().skip(1).map(|cause| cause.code.as_str()).collect();
         let text = diagnosis.causes.first().map_or("", |cause| &cause.text);
-        let lines = format!("{}\n{text}", diagnosis.lines.join("\n"));
+        let effects = diagnosis.causes.first().map(|cause| cause.effects.join("\n")).unwrap_or_default();
+        let lines = format!("{}\n{text}\n{effects}", diagnosis.lines.join("\n"));
         let next = diagnosis.causes.first().and_then(|cause| cause.next.clone());
         let passed = top_cause_code(&diagnosis) == situation.expect
             && situation

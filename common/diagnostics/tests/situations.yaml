@@ -322,7 +322,7 @@
 - explain: queue mail
   expect: poison-record
   also: []
-  says: ['jobs/2@17', 'the key "eu"']
+  says: ['jobs/2@17', 'the key "eu"', queue retry mail, queue cancel mail]
   facts:
     queues:
       mail: { open: 150000, waiting: 1, oldest_ms: 90000, blocking: { partition: jobs/2, offset: 17, key: eu, blocked: 99999 } }
@@ -348,6 +348,30 @@
   facts:
     queues:
       mail: { open: 9, leased: 6, suspects: 3, oldest_ms: 90000 }
+
+# Long jobs are healthy.
+- { explain: queue q, expect: nothing, says: ['old; 3 in flight.'], facts: { queues: { q: { open: 3, leased: 3, oldest_ms: 26000 } } } }
+- { explain: queue q, expect: nothing, facts: { queues: { q: { open: 30, leased: 29, has_idle_workers: true, oldest_ms: 26000 } } } }
+- { explain: queue q, expect: slow-handler, facts: { queues: { q: { open: 900, leased: 1, has_idle_workers: true, oldest_ms: 26000 } } } }
+
+- explain: queue q
+  expect: nothing
+  says: ['rate limit of 10/s', 1m 30s]
+  facts: { queues: { q: { open: 900, oldest_ms: 20000, rate: 10/s, is_rate_limited: true, min_drain_ms: 90000 } } }
+
+- explain: subscription s
+  expect: rate-limited
+  state: slowed
+  facts: { queues: { s: { open: 900, oldest_ms: 20000, rate: 1/m, is_rate_limited: true, min_drain_ms: 54000000, endpoint: {} } } }
+
+- { explain: queue q, expect: nobody-reads, also: [], facts: { queues: { q: { open: 900, oldest_ms: 20000, rate: 1/m, min_drain_ms: 54000000 } } } }
+- { explain: subscription s, expect: log-topic-missing, state: threatened, facts: { queues: { s: { is_log_topic_missing: true, endpoint: {} } } } }
+
+- explain: queue q
+  expect: poison-record
+  also: [suspects-waiting]
+  says: ['t/0@4 may be crashing', no worker is receiving, queue cancel q]
+  facts: { queues: { q: { open: 101, suspects: 1, oldest_ms: 90000, top_suspect: { partition: t/0, offset: 4, attempts: 8 } } } }
 
 - { explain: cluster, expect: suspects-waiting, facts: { conditions: [{ kind: suspects-waiting, level: degraded, scope: warning, topic: t, message: m }] } }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::findings::RuleFindings;
 use super::{outage, rejected_clients, tiered_storage, transactions};
-use crate::cluster_snapshot::{BlockingQueueRecord, Endpoint, Facts, Queue, topic_of};
+use crate::cluster_snapshot::{BlockingQueueRecord, CrashSuspect, Endpoint, Facts, Queue, topic_of};
 use crate::format::{format_duration_ms, format_time_of_day, percent, pluralize, shell_quote};
 use crate::{Cause, CauseImpact, Certainty, Code};
 
@@ -14,6 +14,8 @@ const FAILURE_PERCENT: u64 = 50;
 const BLOCKED_PERCENT: u64 = 10;
 /// It also does if it blocks this many records, because a queue has read only the start of a long backlog.
 const MANY_BLOCKED_RECORDS: u64 = 10_000;
+/// A rate limit is meant to hold records back. It is a problem only if the backlog needs longer than this.
+const MAX_DRAIN_MS: u64 = 3_600_000;
 
 /// Diagnoses a queue. It is lagging once its oldest unacknowledged record is at least `lag_threshold_ms` old.
 pub(super) fn diagnose(facts: &Facts, name: &str, lag_threshold_ms: u64) -> RuleFindings {
@@ -41,6 +43,7 @@ pub(super) fn diagnose(facts: &Facts, name: &str, lag_threshold_ms: u64) -> Rule
                 .with_next_command(format!("altair-cli group describe {}", shell_quote(name))),
         );
     }
+    findings.causes.extend(queue.is_log_topic_missing.then(|| missing_log_topic(name)));
     if queue.paused && queue.open > 0 {
         let text = format!("{name} is paused: no records are delivered");
         findings.causes.push(
@@ -53,8 +56,8 @@ pub(super) fn diagnose(facts: &Facts, name: &str, lag_threshold_ms: u64) -> Rule
         record.blocked >= MANY_BLOCKED_RECORDS || percent(record.blocked, queue.open) >= BLOCKED_PERCENT
     };
     let blocking = queue.blocking.as_ref().filter(|_| is_lagging).filter(is_significant);
-    findings.causes.extend(blocking.map(blocking_key));
-    let only_suspects_wait = queue.suspects > 0 && queue.suspects + queue.leased >= queue.open;
+    findings.causes.extend(blocking.map(|record| blocking_key(name, record)));
+    let mut findings = findings.merge(rate_findings(name, queue, is_lagging));
     match &queue.endpoint {
         Some(endpoint) => match failing_endpoint(name, queue, endpoint) {
             Some(cause) => findings.causes.push(cause),
@@ -63,38 +66,90 @@ pub(super) fn diagnose(facts: &Facts, name: &str, lag_threshold_ms: u64) -> Rule
                 .push(format!("the endpoint ({} succeeded)", pluralize(endpoint.delivered, "request"))),
         },
         None if blocking.is_some() || (retries_rejected && queue.waiting >= queue.open) => {}
-        None if only_suspects_wait => {}
-        None if is_lagging
-            && (queue.has_idle_workers || queue.waiting >= queue.open)
-            && !has_expired_leases =>
-        {
-            findings.causes.push(idle_workers(name, queue))
-        }
-        None if is_lagging && queue.leased == 0 && queue.waiting < queue.open && !has_expired_leases => {
-            let text = format!(
-                "the backlog is {}, and no worker is receiving from the queue",
-                pluralize(queue.open, "record")
-            );
-            findings.causes.push(
-                Cause::new(Code::NobodyReads, text)
-                    .with_next_command(format!("altair-cli queue receive {}", shell_quote(name))),
-            );
-        }
-        None if is_lagging && facts.brokers.values().any(|broker| broker.facts_missing) => {
-            let text = format!("{name} has a backlog, and a broker did not report its state");
-            findings.causes.push(Cause::new(Code::CauseUnknown, text));
-        }
-        None if is_lagging => findings.causes.push(busy_workers(name, queue)),
+        None if is_lagging => findings.causes.extend(worker_cause(facts, name, queue, has_expired_leases)),
         None => {}
     }
     findings.causes.extend((is_lagging && queue.suspects > 0).then(|| waiting_suspects(name, queue)));
-    if queue.dead > 0 && findings.causes.is_empty() {
+    if queue.dead > 0 && findings.causes.iter().all(|cause| cause.code == Code::LogTopicMissing.name()) {
         let text = format!("{} went to the dead-letter queue", pluralize(queue.dead, "record"));
         findings
             .causes
             .push(Cause::new(Code::PoisonRecord, text).with_next_command("altair-cli dlq list".to_owned()));
     }
     findings
+}
+
+/// Explains the old backlog of a queue whose records are received by workers.
+fn worker_cause(facts: &Facts, name: &str, queue: &Queue, has_expired_leases: bool) -> Option<Cause> {
+    let Queue { open, leased, waiting, suspects, has_idle_workers, is_rate_limited, .. } = *queue;
+    let has_workers = leased > 0 || has_idle_workers || is_rate_limited;
+    if let Some(suspect) = queue.top_suspect.as_ref().filter(|_| !has_workers) {
+        return Some(crashing_record(name, suspect));
+    }
+    // Beside long jobs, a few records are always being committed, or wait for a running job with their key.
+    let keeps_up = has_idle_workers && waiting == 0 && leased >= open.div_ceil(2);
+    if is_rate_limited || keeps_up || suspects + leased >= open {
+        return None;
+    }
+    Some(if (has_idle_workers || waiting >= open) && !has_expired_leases {
+        idle_workers(name, queue)
+    } else if leased == 0 && !has_expired_leases {
+        let text = format!(
+            "the backlog is {}, and no worker is receiving from the queue",
+            pluralize(open, "record")
+        );
+        Cause::new(Code::NobodyReads, text)
+            .with_next_command(format!("altair-cli queue receive {}", shell_quote(name)))
+    } else if facts.brokers.values().any(|broker| broker.facts_missing) {
+        Cause::new(Code::CauseUnknown, format!("{name} has a backlog, and a broker did not report its state"))
+    } else {
+        busy_workers(name, queue)
+    })
+}
+
+/// Names the rate limit if records wait for their delivery.
+fn rate_findings(name: &str, queue: &Queue, is_lagging: bool) -> RuleFindings {
+    let mut findings = RuleFindings::default();
+    let has_ready_records = queue.open > queue.leased + queue.waiting + queue.suspects;
+    let Some(rate) = queue.rate.as_ref().filter(|_| has_ready_records) else { return findings };
+    let drain = format_duration_ms(queue.min_drain_ms.div_ceil(1_000).max(1).saturating_mul(1_000));
+    findings.lines.push(format!("At the rate limit of {rate}, the backlog needs about {drain} or more."));
+    if is_lagging && queue.is_rate_limited && queue.min_drain_ms > MAX_DRAIN_MS {
+        let text =
+            format!("the rate limit of {rate} holds back {}", pluralize(queue.open - queue.leased, "record"));
+        let next = format!("altair-cli queue describe {}", shell_quote(name));
+        findings.causes.push(Cause::new(Code::RateLimited, text).with_next_command(next));
+    }
+    findings
+}
+
+fn missing_log_topic(name: &str) -> Cause {
+    let text = format!("the log topic of {name} does not exist, so its delivery attempts are not logged");
+    Cause::new(Code::LogTopicMissing, text)
+        .with_next_command(format!("altair-cli sub describe {}", shell_quote(name)))
+}
+
+fn crashing_record(name: &str, suspect: &CrashSuspect) -> Cause {
+    let position = format!("{}@{}", suspect.partition, suspect.offset);
+    let text = format!(
+        "{position} may be crashing the workers: it is a crash suspect after {}, and no worker is receiving from \
+         the queue",
+        pluralize(u64::from(suspect.attempts), "attempt")
+    );
+    let (name, position) = (shell_quote(name), shell_quote(&position));
+    Cause::new(Code::PoisonRecord, text)
+        .with_certainty(Certainty::Likely)
+        .effects(vec![format!(
+            "it is delivered again unless you skip it: altair-cli queue cancel {name} {position}"
+        )])
+        .with_next_command(format!("altair-cli message trace {position}"))
+}
+
+/// Lists the counts that are not zero, after a semicolon.
+fn format_counts(counts: &[(u64, &str)]) -> String {
+    let nonzero = counts.iter().filter(|(count, _)| *count > 0);
+    let parts: Vec<String> = nonzero.map(|(count, state)| format!("{count} {state}")).collect();
+    if parts.is_empty() { String::new() } else { format!("; {}", parts.join(", ")) }
 }
 
 fn waiting_suspects(name: &str, queue: &Queue) -> Cause {
@@ -118,9 +173,13 @@ fn busy_workers(name: &str, queue: &Queue) -> Cause {
 /// Explains a backlog that more workers would not reduce.
 fn idle_workers(name: &str, queue: &Queue) -> Cause {
     let Queue { leased, waiting, suspects, .. } = *queue;
+    let counts = format_counts(&[
+        (leased, "in flight"),
+        (waiting, "waiting for a retry"),
+        (suspects, "waiting to run alone after a crash"),
+    ]);
     let text = format!(
-        "workers are idle, because no record can be delivered: {leased} in flight, {waiting} waiting for a retry and \
-         {suspects} waiting to run alone after a crash, out of {}",
+        "workers are idle, because nothing can be delivered out of {}{counts}",
         pluralize(queue.open, "unacknowledged record")
     );
     let code = if leased >= waiting + suspects { Code::SlowHandler } else { Code::PoisonRecord };
@@ -129,15 +188,23 @@ fn idle_workers(name: &str, queue: &Queue) -> Cause {
         .with_next_command(format!("altair-cli queue jobs {}", shell_quote(name)))
 }
 
-fn blocking_key(record: &BlockingQueueRecord) -> Cause {
+fn blocking_key(name: &str, record: &BlockingQueueRecord) -> Cause {
     let position = format!("{}@{}", record.partition, record.offset);
     let key = if record.key.is_empty() { "its key".to_owned() } else { format!("the key {:?}", record.key) };
     let text = format!(
         "{position} has not succeeded yet, and blocks at least {} with {key}",
         pluralize(record.blocked, "later record")
     );
+    let (name, position) = (shell_quote(name), shell_quote(&position));
+    let effects = vec![
+        format!(
+            "the key waits for its next attempt; to retry now: altair-cli queue retry {name} {position} --unfinished-only"
+        ),
+        format!("to skip the record and free the key: altair-cli queue cancel {name} {position}"),
+    ];
     Cause::new(Code::PoisonRecord, text)
-        .with_next_command(format!("altair-cli message trace {}", shell_quote(&position)))
+        .effects(effects)
+        .with_next_command(format!("altair-cli message trace {position}"))
 }
 
 /// Summarizes the backlog, and finds the outages and open transactions that keep records from reaching the
@@ -182,10 +249,9 @@ fn backlog_summary(queue: &Queue, is_blocked: bool) -> String {
         (None, _) => {}
     }
     let oldest = format_duration_ms(queue.oldest_ms / 1_000 * 1_000);
-    let (leased, waiting) = (queue.leased, queue.waiting);
+    let counts = format_counts(&[(queue.leased, "in flight"), (queue.waiting, "awaiting retry")]);
     format!(
-        "The backlog is {}, and the oldest record is {oldest} old; {leased} in flight, {waiting} awaiting \
-             retry.",
+        "The backlog is {}, and the oldest record is {oldest} old{counts}.",
         pluralize(queue.open, "record")
     )
 }

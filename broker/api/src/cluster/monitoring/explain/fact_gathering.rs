@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use diagnostics::{
-    BlockingQueueRecord, ConsumerProgress, DiagnosisSubject, Endpoint, Facts, Group, MembershipChange, Queue,
-    RejectedRecords, SubjectKind,
+    BlockingQueueRecord, ConsumerProgress, CrashSuspect, DiagnosisSubject, Endpoint, Facts, Group,
+    MembershipChange, Queue, RejectedRecords, SubjectKind,
 };
 use engine::metadata::image::MetadataImage;
-use engine::queue::OffsetRanges;
+use engine::queue::{OffsetRanges, QueueSettings};
 use futures::StreamExt as _;
 use futures::future::join_all;
 use tokio::time::{Instant, timeout_at};
@@ -24,7 +24,9 @@ use crate::cluster::monitoring::timeseries::{TimeSeriesScope, sum_series};
 use crate::cluster::partition_growth::suspended_topics;
 use crate::cluster::status::ClusterAssessment;
 use crate::groups::unsubscribed_topics;
-use crate::{Api, DescribeGroupsRequest, GroupDescription, QueueDescription, RequestContext};
+use crate::{
+    Api, DescribeGroupsRequest, GroupDescription, ListQueueJobsRequest, QueueDescription, RequestContext,
+};
 
 /// Timeout for each round of requests.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(1);
@@ -257,6 +259,32 @@ impl Api {
         })
     }
 
+    /// Finds the crash suspect with the most deliveries in a queue that has nothing in flight. Suspects with equally
+    /// many were interrupted together, which points to none of them.
+    async fn top_suspect_facts(&self, queue: &QueueDescription, deadline: Instant) -> Option<CrashSuspect> {
+        let statuses = || queue.partitions.iter().filter_map(|entry| entry.result.as_ref().ok());
+        if statuses().any(|status| status.leased > 0)
+            || statuses().all(|status| status.suspects + status.waiting == 0)
+        {
+            return None;
+        }
+        let request = ListQueueJobsRequest {
+            queue: queue.queue.name.0.clone(),
+            state: "suspect".to_owned(),
+            ..ListQueueJobsRequest::default()
+        };
+        let context = RequestContext::internal("explain", deadline);
+        let mut jobs =
+            timeout_at(deadline, self.queues.list_queue_jobs(&context, request)).await.ok()?.ok()?.jobs;
+        jobs.sort_by_key(|job| job.attempts);
+        let top = jobs.pop()?;
+        (top.attempts > jobs.last().map_or(1, |next| next.attempts)).then(|| CrashSuspect {
+            partition: format!("{}/{}", top.topic, top.partition),
+            offset: top.offset,
+            attempts: top.attempts,
+        })
+    }
+
     async fn queue_facts(
         &self,
         image: &MetadataImage,
@@ -277,17 +305,20 @@ impl Api {
             let describe = self.queues.describe_queue(&context, queue.name.0.clone());
             let topics = image.covered_topics(&queue.settings.topics).into_iter();
             let topics: Vec<String> = topics.map(|topic| topic.name.clone()).collect();
+            let is_log_topic_missing =
+                queue.settings.log_topic.as_deref().is_some_and(|topic| image.topic(topic).is_none());
             async move {
                 let facts = match describe.await {
                     Ok(described) => Queue {
                         blocking: self.blocking_record_facts(&described, deadline).await,
+                        top_suspect: self.top_suspect_facts(&described, deadline).await,
                         ..self::queue_to_facts(described, self.access.now_ms())
                     },
                     // Internal queues cannot be described, so skip them.
                     Err(error) if !error.retriable() => return None,
                     Err(error) => Queue { error: Some(error.message.clone()), ..Queue::default() },
                 };
-                Some((queue.name.0.clone(), Queue { topics, ..facts }))
+                Some((queue.name.0.clone(), Queue { topics, is_log_topic_missing, ..facts }))
             }
         });
         requests
@@ -416,6 +447,15 @@ fn group_to_facts(described: GroupDescription) -> Group {
     }
 }
 
+/// The time that the rate limit requires for this many records, if every request of a subscription is a full batch.
+fn min_drain_ms(settings: &QueueSettings, records: u64) -> u64 {
+    let batch = settings.push.as_ref().map_or(1, |push| u64::from(push.batch).max(1));
+    let deliveries = u32::try_from(records.div_ceil(batch)).unwrap_or(u32::MAX);
+    let time =
+        settings.rate_limit().map(|rate| rate.interval().saturating_mul(deliveries)).unwrap_or_default();
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}
+
 fn queue_to_facts(described: QueueDescription, now_ms: i64) -> Queue {
     let statuses: Vec<_> =
         described.partitions.iter().filter_map(|partition| partition.result.as_ref().ok()).collect();
@@ -448,7 +488,11 @@ fn queue_to_facts(described: QueueDescription, now_ms: i64) -> Queue {
             failed: report.failed,
         }
     });
+    let undelivered = statuses.iter().map(|status| status.backlog.saturating_sub(status.leased)).sum();
     Queue {
+        rate: settings.rate_limit().map(|rate| rate.to_string()),
+        is_rate_limited: statuses.iter().any(|status| status.is_rate_limited),
+        min_drain_ms: min_drain_ms(settings, undelivered),
         suspects: statuses.iter().map(|status| status.suspects).sum(),
         has_idle_workers: statuses.len() == described.partitions.len()
             && statuses.iter().all(|status| status.has_idle_workers),

@@ -225,6 +225,7 @@ impl Api {
         facts.queues.retain(|name, _| can_see(ResourceKind::Group, name));
         for (name, queue) in &mut facts.queues {
             queue.topics.retain(|topic| can_see(ResourceKind::Topic, topic));
+            queue.top_suspect.take_if(|record| !can_see(ResourceKind::Topic, &topic_of(&record.partition)));
             queue.blocking.take_if(|record| !can_see(ResourceKind::Topic, &topic_of(&record.partition)));
             let hidden = queue
                 .blocking
