@@ -54,6 +54,7 @@ const (
 	errNotOwner          Code = "ALT-8006"
 	errCommitGoesBack    Code = "ALT-8010"
 	errGroupNotEmpty     Code = "ALT-8011"
+	errUnknownSchedule   Code = "ALT-8107"
 	errUnknownLease      Code = "ALT-8103"
 )
 

@@ -1,5 +1,6 @@
 import { Brokers } from "./broker-pool.js";
 import { AltairError } from "./error.js";
+import { cancelDelayedRequest, jobActionRequest, rethrowWithUpgradeHint } from "./job-actions.js";
 import { keyListPath, keyPath, keyToBase64, keyWriteHeaders, valueToBody } from "./key-requests.js";
 import { Message } from "./message.js";
 import { OrderedWriter } from "./producer/ordered-writer.js";
@@ -205,6 +206,38 @@ export class Altair {
   }
 
   /**
+   * Ends a job's backoff, or delivers a finished job again, only to this queue or subscription. The request is not
+   * repeated after an unknown outcome.
+   * @param {string} queue
+   * @param {import("./job-actions.js").Position} position
+   * @param {{ unfinishedOnly?: boolean }} [options] `unfinishedOnly` leaves a finished job alone.
+   * @returns {Promise<import("./job-actions.js").RetryOutcome>}
+   */
+  async retryJob(queue, position, options = {}) {
+    rejectUnknownFields(options, ["unfinishedOnly"], "the retry options");
+    return this.#actOnJob(jobActionRequest("retry", queue, position, { unfinished_only: options.unfinishedOnly }));
+  }
+
+  /**
+   * Acknowledges a job without a lease. Resolves to false if it was already finished.
+   * @param {string} queue
+   * @param {import("./job-actions.js").Position} position
+   * @returns {Promise<boolean>}
+   */
+  async cancelJob(queue, position) {
+    return (await this.#actOnJob(jobActionRequest("cancel", queue, position))) === "cancelled";
+  }
+
+  /**
+   * Cancels a delayed message. Resolves to false if it is due, already cancelled or unknown.
+   * @param {string | { schedule_id?: string }} delayed The message's receipt, or its `schedule_id`.
+   * @returns {Promise<boolean>}
+   */
+  async cancelDelayed(delayed) {
+    return Boolean(await this.#requestWithRetries(cancelDelayedRequest(delayed), Date.now()).catch(ignore("ALT-8107")));
+  }
+
+  /**
    * Creates a topic, or fails with ALT-2101 if it exists. That error is also possible after a lost response.
    * @param {NewTopic} topic
    * @returns {Promise<void>}
@@ -251,6 +284,14 @@ export class Altair {
       { method, path, body: text, headers: {}, isIdempotent: method === "GET" },
       Date.now(),
     );
+  }
+
+  /** @param {import("./retries.js").RestRequest} request */
+  async #actOnJob(request) {
+    const response = await this.#requestWithRetries(request, Date.now()).catch(rethrowWithUpgradeHint);
+    const [{ outcome, error }] = response.results;
+    if (error) throw new AltairError(error);
+    return outcome;
   }
 
   /** @param {string} path @param {ResponseShape} shape */

@@ -56,3 +56,11 @@ export const isDelivery = (body) =>
 /** @type {ResponseShape} */
 export const isSettleResult = (body) =>
   Number.isInteger(body?.settled) && isListOf(body.refused, (refusal) => isProblem(refusal?.error));
+
+/** The response to an action on one job. @type {ResponseShape} */
+export const isJobActionResult = (body) =>
+  isListOf(body?.results, (result) => typeof result?.outcome === "string" || isProblem(result?.error)) &&
+  body.results.length === 1;
+
+/** @type {ResponseShape} */
+export const isCancellation = (body) => body?.cancelled === true;

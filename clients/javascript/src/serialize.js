@@ -161,7 +161,7 @@ export function describeDuration(ms) {
 
 /**
  * Escapes a name for a URL path. `.` and `..` are rejected, because URL parsers remove them.
- * @param {"topic" | "queue"} kind
+ * @param {"topic" | "queue" | "schedule"} kind
  * @param {string} name
  */
 export function pathSegment(kind, name) {

@@ -1,4 +1,4 @@
-// Tests key lookup, conditional and idempotent writes, discovery and schemas against a real broker.
+// Tests key lookup, conditional and idempotent writes, job actions, discovery and schemas against a real broker.
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
@@ -249,4 +249,35 @@ test("the broker encodes keys and values with a schema, and decodes them on requ
   const stop = new AbortController();
   await altair.work({ queue: "billing", decode: true, signal: stop.signal }, (job) => stop.abort(job.decodedValue));
   assert.deepEqual(stop.signal.reason, decoded.decodedValue);
+});
+
+test("a job is retried and cancelled by its receipt, and never twice by one call", options, async (context) => {
+  await altair.createTopic({ name: "jobs", partitions: 1 });
+  await altair.request("POST", "/queues", { name: "mail", topics: ["jobs"], lease: "1h" });
+  const receive = async () => (await altair.request("POST", "/queues/mail/receive", { wait: "20s" })).messages[0];
+  const job = await altair.produce({ topic: "jobs", value: "job" });
+  await altair.request("POST", "/queues/mail/settle", { release: [(await receive()).lease], after: "1h" });
+  assert.equal(await altair.retryJob("mail", job), "retried");
+  assert.equal(await altair.cancelJob("mail", await receive()), true);
+  assert.equal(await altair.cancelJob("mail", "jobs/0@0"), false);
+  assert.equal(await altair.retryJob("mail", job, { unfinishedOnly: true }), "finished");
+  assert.equal(await altair.retryJob("mail", job), "redelivered");
+  assert.equal((await receive()).value, "job");
+  await assert.rejects(altair.cancelJob("mail", "jobs/0@99"), { code: "ALT-4001" });
+
+  const lossy = await clientThatLosesAResponse(context, true);
+  await assert.rejects(lossy.retryJob("mail", job), { definite: false });
+  assert.equal((await altair.request("GET", "/topics/jobs/messages")).messages.length, 3);
+});
+
+test("a delayed message is cancelled once, and a lost response does not report it as due", options, async (context) => {
+  const schedule = () => altair.produce({ topic: "orders", value: "reminder", delay: "1h" });
+  const reminder = await schedule();
+  await assert.rejects(altair.cancelJob("mail", reminder), /cancelDelayed/);
+  await assert.rejects(altair.cancelDelayed({}), /cancelJob/);
+  assert.equal(await altair.cancelDelayed(reminder), true);
+  assert.equal(await altair.cancelDelayed(String(reminder.schedule_id)), false);
+
+  const lossy = await clientThatLosesAResponse(context, true);
+  await assert.rejects(lossy.cancelDelayed(await schedule()), { definite: false });
 });

@@ -209,6 +209,32 @@ export declare class Altair {
      */
     work(options: WorkOptions, handler: (message: QueueMessage) => unknown): Promise<void>;
     /**
+     * Ends a job's backoff, or delivers a finished job again, only to this queue or subscription. The request is not
+     * repeated after an unknown outcome.
+     * @param {string} queue
+     * @param {import("./job-actions.js").Position} position
+     * @param {{ unfinishedOnly?: boolean }} [options] `unfinishedOnly` leaves a finished job alone.
+     * @returns {Promise<import("./job-actions.js").RetryOutcome>}
+     */
+    retryJob(queue: string, position: import("./job-actions.js").Position, options?: {
+        unfinishedOnly?: boolean;
+    }): Promise<import("./job-actions.js").RetryOutcome>;
+    /**
+     * Acknowledges a job without a lease. Resolves to false if it was already finished.
+     * @param {string} queue
+     * @param {import("./job-actions.js").Position} position
+     * @returns {Promise<boolean>}
+     */
+    cancelJob(queue: string, position: import("./job-actions.js").Position): Promise<boolean>;
+    /**
+     * Cancels a delayed message. Resolves to false if it is due, already cancelled or unknown.
+     * @param {string | { schedule_id?: string }} delayed The message's receipt, or its `schedule_id`.
+     * @returns {Promise<boolean>}
+     */
+    cancelDelayed(delayed: string | {
+        schedule_id?: string;
+    }): Promise<boolean>;
+    /**
      * Creates a topic, or fails with ALT-2101 if it exists. That error is also possible after a lost response.
      * @param {NewTopic} topic
      * @returns {Promise<void>}

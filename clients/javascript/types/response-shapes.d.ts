@@ -25,3 +25,7 @@ export declare const isQueue: ResponseShape;
 export declare const isDelivery: ResponseShape;
 /** @type {ResponseShape} */
 export declare const isSettleResult: ResponseShape;
+/** The response to an action on one job. @type {ResponseShape} */
+export declare const isJobActionResult: ResponseShape;
+/** @type {ResponseShape} */
+export declare const isCancellation: ResponseShape;

@@ -78,10 +78,10 @@ export declare function toMilliseconds(name: string, duration: string | number):
 export declare function describeDuration(ms: number): string;
 /**
  * Escapes a name for a URL path. `.` and `..` are rejected, because URL parsers remove them.
- * @param {"topic" | "queue"} kind
+ * @param {"topic" | "queue" | "schedule"} kind
  * @param {string} name
  */
-export declare function pathSegment(kind: "topic" | "queue", name: string): string;
+export declare function pathSegment(kind: "topic" | "queue" | "schedule", name: string): string;
 /**
  * Like `JSON.stringify`, but throws for values that it would silently alter, such as `NaN` or a `Map`.
  * @param {unknown} document

@@ -11,6 +11,7 @@ from . import _responses
 from ._broker_pool import BrokerPool, ClientOptions, Metrics, Request
 from ._encoding import Json, encode_json, path_segment, to_bytes
 from ._errors import AltairError, BatchError
+from ._job_actions import Position, delayed_record_path, format_position
 from ._key_requests import DeleteOptions, GetOptions, Key, PutOptions, build_get, build_list, build_write
 from ._message import Message, QueueMessage
 from ._producer.calls import ProduceCall
@@ -24,6 +25,8 @@ from ._worker.options import WorkerConfig, WorkOptions
 
 _KEY_NOT_FOUND = "ALT-4003"
 _UNKNOWN_TOPIC = "ALT-2001"
+_UNKNOWN_SCHEDULE = "ALT-8107"
+_UNKNOWN_PATH = ("ALT-1001", 404)
 _TOPIC_EXISTS = "ALT-2101"
 
 
@@ -98,6 +101,39 @@ class AsyncClient:
         A handler that exceeds `time_limit` is cancelled.
         """
         await work_in_tasks(self._pool, WorkerConfig(queue, options), handler)
+
+    async def retry_job(self, queue: str, position: Position, *, unfinished_only: bool = False) -> str:
+        """End a job's backoff, or deliver a finished job again, only to this queue or subscription.
+
+        Returns "retried" or "redelivered", or the state of a job that is left alone: "running", "waiting" or,
+        with `unfinished_only`, "finished". The request is not repeated after an unknown outcome.
+        """
+        return await self._act_on_job("retry", queue, position, unfinished_only=unfinished_only)
+
+    async def cancel_job(self, queue: str, position: Position) -> bool:
+        """Acknowledge a job without a lease. Return False if it was already finished."""
+        return await self._act_on_job("cancel", queue, position) == "cancelled"
+
+    async def cancel_delayed(self, schedule_id: str | Receipt) -> bool:
+        """Cancel a delayed record. Return False if it is due, already cancelled or unknown."""
+        with _suppress_code(_UNKNOWN_SCHEDULE):
+            await self._call("DELETE", delayed_record_path(schedule_id), None, _responses.CANCELLED)
+            return True
+        return False
+
+    async def _act_on_job(self, action: str, queue: str, position: Position, **fields: object) -> str:
+        # Not idempotent: a second retry can run the job again, and a second cancellation reports "finished".
+        path = f"/queues/{path_segment(queue)}/jobs/{action}"
+        body = {"positions": [format_position(position)], **fields}
+        try:
+            (result,) = (await self._call("POST", path, body, _responses.JOB_ACTION))["results"]
+        except AltairError as error:
+            if (error.code, error.status) == _UNKNOWN_PATH:
+                error.hint = "upgrade the brokers to retry or cancel jobs"
+            raise
+        if result.get("error"):
+            raise AltairError(result["error"])
+        return str(result["outcome"])
 
     def subscribe(
         self, topics: str | Iterable[str], **options: Unpack[SubscribeOptions]

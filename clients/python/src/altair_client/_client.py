@@ -8,6 +8,7 @@ from ._async_client import AsyncClient, TopicOptions
 from ._broker_pool import ClientOptions, Metrics
 from ._encoding import Json
 from ._io_thread import run
+from ._job_actions import Position
 from ._key_requests import DeleteOptions, GetOptions, Key, PutOptions
 from ._message import Message, QueueMessage
 from ._record import Acks, Receipt, Record, RecordOptions
@@ -72,6 +73,22 @@ class Client:
         any other exception retries it with the queue's backoff. Only permanent errors end the worker.
         """
         work_in_threads(self._client._pool, WorkerConfig(queue, options), handler)
+
+    def retry_job(self, queue: str, position: Position, *, unfinished_only: bool = False) -> str:
+        """End a job's backoff, or deliver a finished job again, only to this queue or subscription.
+
+        Returns "retried" or "redelivered", or the state of a job that is left alone: "running", "waiting" or,
+        with `unfinished_only`, "finished". The request is not repeated after an unknown outcome.
+        """
+        return run(self._client.retry_job(queue, position, unfinished_only=unfinished_only))
+
+    def cancel_job(self, queue: str, position: Position) -> bool:
+        """Acknowledge a job without a lease. Return False if it was already finished."""
+        return run(self._client.cancel_job(queue, position))
+
+    def cancel_delayed(self, schedule_id: str | Receipt) -> bool:
+        """Cancel a delayed record. Return False if it is due, already cancelled or unknown."""
+        return run(self._client.cancel_delayed(schedule_id))
 
     def subscribe(self, topics: str | Iterable[str], **options: Unpack[SubscribeOptions]) -> Subscription:
         """Consume topics as a stream, standalone or in a consumer group."""

@@ -21,6 +21,7 @@ SETTLED = {"settled": int, "refused": [{"lease": str, "error": PROBLEM}]}
 OFFSETS = {"offsets": [{"topic": str, "partition": int}]}
 RESET_PLAN = {"offsets": [{"partition": int, "to": int}]}
 COMMITTED = {"offsets": list, "refused": [{"error": PROBLEM}]}
+CANCELLED = {"id": str, "cancelled": bool}
 _FAILED_RECORDS = {"indexes": [int], "error": PROBLEM, "retry_after_ms": int}
 
 
@@ -30,6 +31,9 @@ class Items:
 
     shape: Shape
     count: int
+
+
+JOB_ACTION = {"results": Items(({"outcome": str}, {"error": PROBLEM}), 1)}
 
 
 def batch_results(count: int) -> Shape:
