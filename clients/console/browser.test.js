@@ -340,12 +340,12 @@ test("a rejected record can be inspected and redriven", testOptions, async () =>
   await page.getByRole("link", { name: "tasks.dlq" }).click();
   await page.getByText("<b>no</b> flour").waitFor();
   await page.getByRole("button", { name: "Inspect tasks.dlq/0@0" }).click();
-  await page.getByText('"cakes": 1').waitFor();
+  await page.getByRole("dialog").getByText('"cakes": 1').waitFor();
   await page.getByRole("button", { name: "Redrive…" }).click();
-  await page.getByText("This writes 1 record back to its original topic.").waitFor();
-  await page.getByText("altair-cli dlq redrive tasks.dlq --id tasks.dlq/0@0").waitFor();
+  await page.getByText("This redelivers 1 record to baking.").waitFor();
+  await page.getByText("altair-cli dlq redrive tasks.dlq --queue baking --id tasks.dlq/0@0").waitFor();
   await page.getByRole("button", { name: "Redrive", exact: true }).click();
-  await page.getByText("1 dead letter redriven to tasks.").waitFor();
+  await page.getByText("1 dead letter redriven.").waitFor();
   await page.goto(`${broker.address}/#/topics/tasks/0/0`);
   await page.getByText(/^dead-lettered/).waitFor();
   await page.getByRole("link", { name: "tasks/0@1" }).click();

@@ -180,6 +180,8 @@ import { parseJsonExactly } from "./json-fields.js";
  * @property {string | null} dead_letter_topic
  * @property {boolean} discard
  * @property {string | null} filter
+ * @property {string | null} rate such as `10/s` or `100/m`
+ * @property {string | null} log_topic
  */
 /**
  * @typedef {object} DeliveryAttempt
@@ -225,6 +227,7 @@ import { parseJsonExactly } from "./json-fields.js";
  * @property {number | null} lag_ms
  * @property {number | null} leased_records
  * @property {number | null} waiting_records number of records that are awaiting a retry
+ * @property {number | null} suspect_records number of records that may have crashed a worker
  * @property {number} dead_letters
  * @property {QueueSettings} settings
  * @property {Endpoint | null} endpoint

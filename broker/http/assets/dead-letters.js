@@ -1,34 +1,27 @@
 // The dead-letter pages: list the dead-letter topics, and inspect, redrive or drop the dead letters in one of them.
 
-import { apiGet, apiRequest, apiUrl } from "./api.js";
-import {
-  commandBlock,
-  dataTable,
-  emptyState,
-  errorBox,
-  formField,
-  formValues,
-  openDialog,
-  selectInput,
-  showToast,
-} from "./components.js";
+import { apiGet } from "./api.js";
+import { commandBlock, dataTable, emptyState, formField, formValues, openDialog, selectInput } from "./components.js";
+import { openDropDialog, openRedriveDialog } from "./dead-letter-dialogs.js";
 import { h, setChildren } from "./dom.js";
-import { formatAgo, formatDateTime, formatNumber, pluralize } from "./format.js";
+import { formatAgo, formatDateTime, formatNumber } from "./format.js";
 import { pageUrl } from "./hash-routes.js";
+import { jobError } from "./job-error.js";
 import { permissionButtons } from "./permissions.js";
 import { queueNav } from "./queue-nav.js";
 import { parsePosition, recordPageUrl } from "./record-trace.js";
-import { keyPreview, recordDetails } from "./record-view.js";
-import { cliCommand, curlCommand } from "./shell-commands.js";
+import { keyPreview, recordDetails, valuePreview } from "./record-view.js";
+import { cliCommand } from "./shell-commands.js";
 
 /** @typedef {import("./api.js").DeadLetter} DeadLetter */
 /** @typedef {import("./api.js").DeadLetterTopic} DeadLetterTopic */
-/** @typedef {{ reason?: string | null, key?: string | null, from?: string | null }} DeadLetterFilter */
+/** @typedef {Omit<import("./redrive-plan.js").Selection, "ids">} DeadLetterFilter */
 
 const POLL_INTERVAL_MS = 15_000;
 /** The API returns dead letters in partition order, so the console loads a large page and sorts it newest first. */
 const PAGE_SIZE = 1000;
 const INITIAL_ROWS = 50;
+const FILTER_NAMES = ["queue", "reason", "key", "from"];
 
 /** @type {[string, string][]} */
 const REASON_OPTIONS = [
@@ -86,7 +79,7 @@ export function deadLetterTopicListPage(page) {
 /** @param {import("./page.js").Page} page */
 export function deadLetterTopicPage(page) {
   const topic = page.path[0] ?? "";
-  const filter = Object.fromEntries(["reason", "key", "from"].map((name) => [name, page.query.get(name)]));
+  const filter = Object.fromEntries([...page.query].filter(([name, value]) => value && FILTER_NAMES.includes(name)));
   const after = page.query.get("after");
   let rowLimit = INITIAL_ROWS;
   const showAll = () => {
@@ -111,10 +104,8 @@ export function deadLetterTopicPage(page) {
             h(
               "p",
               { class: "actions" },
-              actionButton("delete", "Redrive all…", () =>
-                openRedriveOrDropDialog(topic, filter, "redrive", describeRedriveTarget(deadLetters, next), refresh),
-              ),
-              actionButton("delete", "Drop all…", () => openRedriveOrDropDialog(topic, filter, "drop", "", refresh), {
+              actionButton("delete", "Redrive all…", () => openRedriveDialog(topic, filter, refresh)),
+              actionButton("delete", "Drop all…", () => openDropDialog(topic, filter, refresh), {
                 class: "danger",
               }),
             ),
@@ -153,10 +144,14 @@ export function deadLetterTopicPage(page) {
  * @param {string} topic
  * @param {DeadLetterFilter} filter
  */
-function filterForm(topic, { reason, key, from }) {
+function filterForm(topic, { queue, reason, key, from }) {
   const form = h(
     "form",
     { class: "search", role: "search", novalidate: true },
+    formField(
+      "Queue",
+      h("input", { name: "queue", value: queue, spellcheck: "false", autocomplete: "off", autocapitalize: "off" }),
+    ),
     formField("Reason", selectInput("reason", REASON_OPTIONS, reason ?? "")),
     formField("Time range", selectInput("from", TIME_RANGE_OPTIONS, from ?? "")),
     formField(
@@ -187,20 +182,26 @@ export function deadLetterTable(topic, deadLetters, refresh) {
   return dataTable(
     "Dead letters",
     [
-      { title: "Dead-lettered" },
-      { title: "Reason", className: "wrap" },
-      { title: "Original record", className: "wrap desktop-only" },
+      { title: "Queue", className: "wrap" },
+      { title: "Reason", className: "wrap with-error" },
+      { title: "Original record", className: "wrap record-column wide-only" },
       { title: "Key", className: "wrap desktop-only" },
+      { title: "Value", className: "wrap desktop-only" },
       { title: "Attempts", className: "numeric desktop-only" },
       { title: "" },
     ],
     deadLetters.map((deadLetter) => ({
       key: deadLetter.id,
       cells: [
-        { content: formatAgo(deadLetter.time_ms), title: formatDateTime(deadLetter.time_ms) },
-        [reasonLabel(deadLetter.reason), deadLetter.error && h("small", null, deadLetter.error)],
+        [
+          deadLetter.queue &&
+            h("a", { href: pageUrl(["dead-letters", topic], { queue: deadLetter.queue }) }, deadLetter.queue),
+          h("small", { title: formatDateTime(deadLetter.time_ms) }, formatAgo(deadLetter.time_ms)),
+        ],
+        [reasonLabel(deadLetter.reason), jobError(deadLetter.error)],
         deadLetter.origin,
         h("span", { class: "line-clamp" }, keyPreview(deadLetter)),
+        h("span", { class: "line-clamp" }, valuePreview(deadLetter)),
         formatNumber(deadLetter.attempts),
         {
           className: "numeric",
@@ -236,7 +237,6 @@ function openInspectDialog(topic, deadLetter, refresh) {
         [
           ["Dead-lettered", `${formatDateTime(deadLetter.time_ms)} by ${deadLetter.queue}`],
           ["Reason", reasonLabel(deadLetter.reason)],
-          ["Last error", deadLetter.error],
           ["Attempts", formatNumber(deadLetter.attempts)],
           [
             "Original record",
@@ -248,14 +248,15 @@ function openInspectDialog(topic, deadLetter, refresh) {
           .filter(([, value]) => value)
           .map(([label, value]) => h("div", null, h("dt", null, label), h("dd", null, value))),
       ),
+      jobError(deadLetter.error, { isExpanded: true }),
       recordDetails({ ...deadLetter, ...parsePositionOrDefault(deadLetter.id), timestamp_ms: deadLetter.time_ms }),
       h(
         "div",
         { class: "actions" },
         [
-          /** @type {const} */ (["redrive", "primary", "Redrive…"]),
-          /** @type {const} */ (["drop", "danger", "Drop…"]),
-        ].map(([action, className, label]) =>
+          /** @type {const} */ ([openRedriveDialog, "primary", "Redrive…"]),
+          /** @type {const} */ ([openDropDialog, "danger", "Drop…"]),
+        ].map(([openConfirmation, className, label]) =>
           h(
             "button",
             {
@@ -263,11 +264,9 @@ function openInspectDialog(topic, deadLetter, refresh) {
               class: className,
               onclick: () => {
                 dialog.close();
-                openRedriveOrDropDialog(
+                openConfirmation(
                   topic,
-                  { ids: [deadLetter.id] },
-                  action,
-                  describeRedriveTarget([deadLetter], null),
+                  { ...(deadLetter.queue && { queue: deadLetter.queue }), ids: [deadLetter.id] },
                   refresh,
                 );
               },
@@ -283,59 +282,4 @@ function openInspectDialog(topic, deadLetter, refresh) {
 /** @param {string} text a record position such as `orders.dlq/0@12` */
 function parsePositionOrDefault(text) {
   return parsePosition(text) ?? { topic: "", partition: 0, offset: 0 };
-}
-
-/**
- * Returns the end of the sentence that confirms a redrive, such as " to orders".
- * @param {DeadLetter[]} deadLetters
- * @param {string | null} next cursor of the next page, whose dead letters may come from other topics
- */
-function describeRedriveTarget(deadLetters, next) {
-  const topics = [...new Set(deadLetters.map(({ origin }) => parsePositionOrDefault(origin).topic))];
-  return next === null && topics.length <= 3 ? ` to ${topics.join(", ")}` : " to their original topics";
-}
-
-/**
- * Asks for confirmation, then redrives or drops dead letters. A dry run shows how many are affected.
- * @param {string} topic
- * @param {DeadLetterFilter & { ids?: string[] }} filter
- * @param {"redrive" | "drop"} action
- * @param {string} targetText the result of {@link describeRedriveTarget}
- * @param {() => void} refresh
- */
-function openRedriveOrDropDialog(topic, filter, action, targetText, refresh) {
-  const url = apiUrl(["dlq", topic, action]);
-  const body = Object.fromEntries(Object.entries(filter).filter(([, value]) => value));
-  const preview = h("p", { class: action === "drop" ? "impact warn" : "impact", "aria-live": "polite" });
-  const describeImpact = (/** @type {number} */ count) =>
-    action === "drop"
-      ? `This permanently drops ${pluralize(count, "dead letter")}.`
-      : `This writes ${pluralize(count, "record")} back to ${count === 1 ? "its original topic" : "their original topics"}.`;
-  apiRequest("POST", url, { body: { ...body, dry_run: true } }).then(
-    ({ dead_letters: count }) => setChildren(preview, describeImpact(count)),
-    (error) => setChildren(preview, errorBox(error)),
-  );
-  /** @type {[string, string | null | undefined][]} */
-  const cliOptions = [
-    ["--reason", filter.reason],
-    ["--key", filter.key],
-    ["--from", filter.from],
-    ["--id", filter.ids?.[0]],
-  ];
-  openDialog({
-    title: action === "drop" ? "Drop dead letters?" : "Redrive dead letters?",
-    submitLabel: action === "drop" ? "Drop" : "Redrive",
-    isDestructive: action === "drop",
-    content: preview,
-    commands: () => [cliCommand(`dlq ${action}`, topic, ...cliOptions), curlCommand("POST", url, body)],
-    onSubmit: async () => {
-      const { dead_letters: count } = await apiRequest("POST", url, { body });
-      showToast(
-        action === "drop"
-          ? `${pluralize(count, "dead letter")} dropped.`
-          : `${pluralize(count, "dead letter")} redriven${targetText}.`,
-      );
-      refresh();
-    },
-  });
 }

@@ -183,7 +183,11 @@ export function pollDiagnosis(page, kind, name, container, onStateChange) {
       const previous = state;
       state = diagnosis?.state ?? "ok";
       if (state !== previous) onStateChange?.();
-      return diagnosis && state !== "ok" && [h("h2", null, "Diagnosis"), diagnosisView(diagnosis)];
+      if (!diagnosis || state === "ok") return null;
+      if (kind !== "queue") return [h("h2", null, "Diagnosis"), diagnosisView(diagnosis)];
+      // A queue's diagnosis is collapsed, so that its jobs stay on the first screen.
+      const summary = h("summary", { class: "wrap" }, `Diagnosis: ${diagnosis.causes[0]?.text ?? state}`);
+      return h("details", null, summary, diagnosisView(diagnosis));
     },
     renderNotFound: () => null,
   });

@@ -58,6 +58,15 @@ const DELIVERY_SETTINGS = [
       `${formatExactDuration(settings.backoff_initial_ms)}..${formatExactDuration(settings.backoff_max_ms)}`,
   },
   {
+    name: "rate",
+    cliOption: "--rate",
+    label: "Rate limit",
+    hint: "The limit on deliveries across all workers and brokers, such as 10/s or 100/m. Retries count.",
+    placeholder: "unlimited",
+    cliResetValue: "none",
+    currentValue: ({ settings }) => settings.rate,
+  },
+  {
     name: "ttl",
     cliOption: "--ttl",
     label: "Time to live (TTL)",
@@ -87,12 +96,13 @@ const HTTP_SETTINGS = [
     currentValue: ({ endpoint }) => endpoint?.batch,
   },
   {
-    name: "rate",
-    cliOption: "--rate",
-    label: "Rate limit (requests per second)",
-    placeholder: "unlimited",
-    cliResetValue: "0",
-    currentValue: ({ endpoint }) => endpoint?.rate || null,
+    name: "log_topic",
+    cliOption: "--log-topic",
+    label: "Log topic",
+    hint: "Every delivery attempt is written to this topic, which must already exist.",
+    placeholder: "none",
+    cliResetValue: "none",
+    currentValue: ({ settings }) => settings.log_topic,
   },
   {
     name: "timeout",
@@ -139,10 +149,12 @@ const HTTP_SETTINGS = [
 ];
 
 const DURATION_SETTING_NAMES = ["lease", "backoff", "ttl", "timeout", "connect_timeout", "probe_every"];
+/** A topic name is a string even if it has only digits. */
+const TOPIC_SETTING_NAMES = ["dead_letters", "log_topic"];
 
 export const QUEUE_SETTINGS = [LEASE_SETTING, ...DELIVERY_SETTINGS];
 export const WEBHOOK_SETTINGS = [...DELIVERY_SETTINGS, ...HTTP_SETTINGS];
-export const ROUTE_SETTINGS = [...DELIVERY_SETTINGS, ...HTTP_SETTINGS.filter(({ name }) => name === "rate")];
+export const ROUTE_SETTINGS = DELIVERY_SETTINGS;
 
 /**
  * Creates the form fields for a list of settings. Unchanged settings are not sent, and a field that the user clears
@@ -191,7 +203,13 @@ export function settingsForm(settings, queue) {
       Object.fromEntries(
         changedSettings(values).map(({ name, text, isFlag }) => [
           name,
-          isFlag ? text !== "" : text === "" ? null : /^\d+$/.test(text) ? Number(text) : text,
+          isFlag
+            ? text !== ""
+            : text === ""
+              ? null
+              : /^\d+$/.test(text) && !TOPIC_SETTING_NAMES.includes(name)
+                ? Number(text)
+                : text,
         ]),
       ),
     /**

@@ -1,4 +1,4 @@
-// The list of queues, the page of a single queue with its backlog and recent dead letters, and the dialogs that manage
+// The list of queues, the page of a single queue with its jobs and recent dead letters, and the dialogs that manage
 // queues.
 
 import { apiGet, apiRequest, apiUrl } from "./api.js";
@@ -14,6 +14,7 @@ import {
   toSentence,
 } from "./components.js";
 import { deadLetterTable } from "./dead-letters.js";
+import { pollDeliveryLog } from "./delivery-log.js";
 import { h, setChildren } from "./dom.js";
 import { diagnosedSeverity, fetchDiagnoses, pollDiagnosis, statusWithCause } from "./explain.js";
 import { formatDuration, formatNumber, formatTimeLag, pluralize } from "./format.js";
@@ -48,7 +49,7 @@ export function queueListPage(page) {
     intervalMs: LIST_POLL_INTERVAL_MS,
     load: async (query, signal) => {
       const [response, diagnoses] = await Promise.all([
-        apiGet(["queues"], query, signal),
+        fetchWorkerQueues(query, signal),
         fetchDiagnoses("queue", signal),
       ]);
       return { ...response, diagnoses };
@@ -68,6 +69,26 @@ export function queueListPage(page) {
 }
 
 /**
+ * Fetches a page of queues without subscriptions. The API lists both, so that can take several requests.
+ * @param {import("./list-page.js").ListQuery} query
+ * @param {AbortSignal} signal
+ */
+async function fetchWorkerQueues(query, signal) {
+  /** @type {Queue[]} */
+  const queues = [];
+  let next = query.after;
+  do {
+    /** @type {{ queues: Queue[], next: string | null }} */
+    const response = await apiGet(["queues"], { ...query, after: next }, signal);
+    queues.push(...response.queues.filter(({ endpoint }) => !endpoint));
+    next = response.next;
+  } while (next && queues.length < query.limit);
+  // The cursor is the name of the last queue on a page.
+  if (queues.length > query.limit) next = queues[query.limit - 1]?.name ?? null;
+  return { queues: queues.slice(0, query.limit), next };
+}
+
+/**
  * The numeric sort orders of queues and subscriptions, by value of the `sort` URL parameter.
  * @type {Record<string, (queue: Queue) => number>}
  */
@@ -75,6 +96,7 @@ export const QUEUE_SORT_KEYS = {
   open: (queue) => queue.lag_records ?? -1,
   time: (queue) => queue.lag_ms ?? -1,
   leased: (queue) => queue.leased_records ?? -1,
+  dead: (queue) => queue.dead_letters,
 };
 
 /**
@@ -91,22 +113,34 @@ function queueTable(queues, { diagnoses }, sortable) {
       sortable("open", { title: "Backlog", className: "numeric" }),
       sortable("time", { title: "Lag time", className: "numeric desktop-only" }),
       sortable("leased", { title: "In flight", className: "numeric desktop-only" }),
+      sortable("dead", { title: "Dead letters", className: "numeric desktop-only" }),
       { title: "Topics", className: "wrap desktop-only" },
       { title: "Set by", className: "wrap desktop-only" },
     ],
     queues.map((queue) => ({
       key: queue.name,
       cells: [
-        h("a", { href: pageUrl([queue.endpoint ? "push" : "queues", queue.name]) }, queue.name),
+        h("a", { href: pageUrl(["queues", queue.name]) }, queue.name),
         statusWithCause(queueStatus(queue), diagnoses.get(queue.name)),
         formatNumber(queue.lag_records),
         formatTimeLag(queue.lag_ms),
         formatNumber(queue.leased_records),
+        deadLetterCount(queue),
         queue.topics.join(", "),
         queue.set_by ?? "–",
       ],
     })),
   );
+}
+
+/**
+ * Shows the number of a queue's dead letters, as a link to them.
+ * @param {Queue} queue
+ */
+export function deadLetterCount({ name, dead_letters: count, settings: { dead_letter_topic: topic } }) {
+  if (!topic) return "–";
+  const href = pageUrl(["dead-letters", topic], { queue: name });
+  return count === 0 ? "0" : h("a", { href, "aria-label": pluralize(count, "dead letter") }, formatNumber(count));
 }
 
 /** @param {import("./page.js").Page} page */
@@ -120,7 +154,7 @@ export function queuePage(page) {
 }
 
 /**
- * Builds the page layout that queues and subscriptions share, including the diagnosis and the recent dead letters.
+ * Builds the page layout that queues and subscriptions share, with the jobs, the delivery log and the dead letters.
  * @param {import("./page.js").Page} page
  * @param {object} options
  * @param {string} options.collection the first segment of the API path
@@ -135,20 +169,32 @@ export function queueOrSubscriptionPage(page, { collection, listRoute, kind, ren
   const diagnosis = h("section");
   const header = h("div");
   const jobContainer = h("div", { class: "stack" });
-  setChildren(page.container, page.title(name), header, diagnosis, body, jobContainer, deadLetterContainer);
-  if (kind === "queue") pollQueueJobs(page, name, jobContainer);
+  const logContainer = h("div", { class: "stack" });
+  setChildren(
+    page.container,
+    page.title(name),
+    header,
+    diagnosis,
+    jobContainer,
+    logContainer,
+    deadLetterContainer,
+    body,
+  );
+  pollQueueJobs(page, listRoute, name, jobContainer);
   const diagnosedState = pollDiagnosis(page, kind, name, diagnosis, () => refresh());
-  let polledDeadLetterTopic = "";
+  /** @type {import("./api.js").QueueSettings | undefined} */
+  let settings;
+  const refreshLog = pollDeliveryLog(page, name, () => settings?.log_topic, logContainer);
+  const refreshDeadLetters = pollRecentDeadLetters(page, name, () => settings?.dead_letter_topic, deadLetterContainer);
   const refresh = page.poll({
     intervalMs: DETAIL_POLL_INTERVAL_MS,
     container: body,
     load: (signal) => apiGet([collection, name], {}, signal),
     render: (/** @type {Queue} */ queue) => {
-      const { dead_letter_topic: deadLetterTopic } = queue.settings;
-      if (deadLetterTopic && polledDeadLetterTopic !== deadLetterTopic) {
-        polledDeadLetterTopic = deadLetterTopic;
-        pollRecentDeadLetters(page, queue, deadLetterTopic, deadLetterContainer);
-      }
+      const previous = settings;
+      settings = queue.settings;
+      if (settings.log_topic !== previous?.log_topic) refreshLog();
+      if (settings.dead_letter_topic !== previous?.dead_letter_topic) refreshDeadLetters();
       const severity = diagnosedSeverity(queueStatus(queue)[0], diagnosedState());
       const [summary, ...otherSections] = renderSections(queue, () => refresh(), severity);
       setChildren(header, summary);
@@ -173,12 +219,14 @@ export function describeBacklog({
   lag_ms: lagMs,
   leased_records: inFlight,
   waiting_records: awaitingRetry,
+  suspect_records: suspects,
 }) {
   if (backlog === null) return "The backlog is unknown because a partition leader did not respond.";
   if (backlog === 0) return "No backlog.";
   const counts = [
     inFlight && `${formatNumber(inFlight)} in flight`,
     awaitingRetry && `${formatNumber(awaitingRetry)} awaiting retry`,
+    suspects && pluralize(suspects, "crash suspect"),
   ].filter(Boolean);
   const breakdown = counts.length > 0 ? ` (${counts.join(", ")})` : "";
   return `Backlog: ${pluralize(backlog, "record")}${breakdown}. Lag time: ${formatDuration(lagMs)}.`;
@@ -258,6 +306,8 @@ export function queueSettingsList({ mode, topics, endpoint, settings, set_by: se
         h("a", { href: pageUrl(["dead-letters", settings.dead_letter_topic]) }, settings.dead_letter_topic),
     ],
     ["Dead letters", settings.discard && "discarded"],
+    ["Rate limit", settings.rate],
+    ["Log topic", settings.log_topic && h("a", { href: pageUrl(["topics", settings.log_topic]) }, settings.log_topic)],
     ["Filter", settings.filter && h("code", null, settings.filter)],
     ["Set by", setBy],
   ]);
@@ -338,31 +388,38 @@ export function queuePartitionsSection({ partitions }) {
 }
 
 /**
- * Shows the records that the queue dead-lettered in the last hour.
+ * Shows the records that the queue dead-lettered in the last hour. Returns a function that refreshes them.
  * @param {import("./page.js").Page} page
- * @param {Queue} queue
- * @param {string} deadLetterTopic
+ * @param {string} queue
+ * @param {() => string | null | undefined} currentTopic returns the dead-letter topic
  * @param {HTMLElement} container
  */
-function pollRecentDeadLetters(page, { name }, deadLetterTopic, container) {
+function pollRecentDeadLetters(page, queue, currentTopic, container) {
+  /** @type {() => void} */
   const refresh = page.poll({
     intervalMs: DEAD_LETTER_POLL_INTERVAL_MS,
     container,
-    load: (signal) => apiGet(["dlq", deadLetterTopic, "messages"], { from: "@-1h", limit: 1000 }, signal),
-    render: (/** @type {{ dead_letters: DeadLetter[] }} */ { dead_letters: deadLetters }) => {
-      const fromThisQueue = deadLetters.filter((deadLetter) => deadLetter.queue === name).reverse();
+    load: async (signal) => {
+      const topic = currentTopic();
+      return topic ? apiGet(["dlq", topic, "messages"], { queue, from: "@-1h", limit: 1000 }, signal) : null;
+    },
+    render: (/** @type {{ dead_letters: DeadLetter[] } | null} */ response) => {
+      const topic = currentTopic();
+      if (!topic || !response) return null;
+      const newestFirst = response.dead_letters.sort((a, b) => b.time_ms - a.time_ms);
       return h(
         "section",
         null,
         h("h2", null, "Dead-lettered in the last hour"),
-        fromThisQueue.length === 0
+        newestFirst.length === 0
           ? h("p", { class: "muted" }, "None.")
-          : deadLetterTable(deadLetterTopic, fromThisQueue.slice(0, MAX_RECENT_DEAD_LETTERS), () => refresh()),
-        h("p", null, h("a", { href: pageUrl(["dead-letters", deadLetterTopic]) }, "All dead letters")),
+          : deadLetterTable(topic, newestFirst.slice(0, MAX_RECENT_DEAD_LETTERS), () => refresh()),
+        h("p", null, h("a", { href: pageUrl(["dead-letters", topic], { queue }) }, "All dead letters")),
       );
     },
     renderNotFound: () => null,
   });
+  return refresh;
 }
 
 /**

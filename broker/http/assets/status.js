@@ -16,6 +16,14 @@ function isLagging(lagMs) {
 }
 
 /**
+ * Old records are normal if most are running, or if a rate limits them. The broker's diagnosis covers those queues.
+ * @param {import("./api.js").Queue} queue
+ */
+function isQueueLagging({ lag_ms: lagMs, lag_records: backlog, leased_records: inFlight, settings }) {
+  return isLagging(lagMs) && !settings.rate && (backlog ?? 0) > 2 * (inFlight ?? 0);
+}
+
+/**
  * @param {import("./api.js").Topic} topic
  * @param {import("./api.js").Cluster | undefined} cluster
  * @returns {Status}
@@ -51,11 +59,12 @@ export function routeTargetTopic({ url }) {
  * @param {import("./api.js").Queue} queue a queue or a subscription
  * @returns {Status}
  */
-export function queueStatus({ paused, endpoint, lag_ms: lagMs, lag_records: backlog }) {
+export function queueStatus(queue) {
+  const { paused, endpoint, lag_records: backlog } = queue;
   if (paused) return ["warn", "Paused"];
   if (endpoint?.circuit === "open") return ["bad", routeTargetTopic(endpoint) ? "Writes failing" : "Endpoint failing"];
   if (endpoint?.unreachable_since_ms) return ["bad", "Endpoint unreachable"];
-  if (isLagging(lagMs)) return ["warn", "Lagging"];
+  if (isQueueLagging(queue)) return ["warn", "Lagging"];
   if (backlog === null) return ["muted", "Unknown"];
   return ["good", "Active"];
 }
@@ -97,7 +106,7 @@ export function groupIssues(groups) {
  */
 export function queueIssues(queues) {
   return queues
-    .filter((queue) => !queue.paused && (isLagging(queue.lag_ms) || queue.endpoint?.circuit === "open"))
+    .filter((queue) => !queue.paused && (isQueueLagging(queue) || queue.endpoint?.circuit === "open"))
     .sort((a, b) => (b.lag_ms ?? 0) - (a.lag_ms ?? 0))
     .map(({ name, lag_ms: lagMs, lag_records: backlog, endpoint }) => {
       const problem = endpoint?.circuit === "open" ? "has a failing endpoint" : `is ${formatDuration(lagMs)} behind`;

@@ -23,6 +23,7 @@ import { permissionButtons } from "./permissions.js";
 import { queueNav } from "./queue-nav.js";
 import { parseTopicList, ROUTE_SETTINGS, settingsForm, WEBHOOK_SETTINGS } from "./queue-settings.js";
 import {
+  deadLetterCount,
   describeBacklog,
   QUEUE_SORT_KEYS,
   queueOrSubscriptionPage,
@@ -94,6 +95,7 @@ function subscriptionTable(subscriptions, { diagnoses }, sortable) {
       { title: "Status" },
       sortable("open", { title: "Backlog", className: "numeric" }),
       sortable("time", { title: "Lag time", className: "numeric desktop-only" }),
+      sortable("dead", { title: "Dead letters", className: "numeric desktop-only" }),
       { title: "Endpoint", className: "wrap desktop-only" },
       { title: "Set by", className: "wrap desktop-only" },
     ],
@@ -104,6 +106,7 @@ function subscriptionTable(subscriptions, { diagnoses }, sortable) {
         statusWithCause(queueStatus(subscription), diagnoses.get(subscription.name)),
         formatNumber(subscription.lag_records),
         formatTimeLag(subscription.lag_ms),
+        deadLetterCount(subscription),
         subscription.endpoint?.url,
         subscription.set_by ?? "–",
       ],
@@ -220,7 +223,6 @@ function webhookProperties({
   headers,
   in_flight: inFlight,
   window: inFlightLimit,
-  rate,
   batch,
   old_secret_until_ms: oldSecretExpiry,
 }) {
@@ -231,7 +233,6 @@ function webhookProperties({
       "In flight",
       `${pluralize(inFlight, "request")}${inFlightLimit > 0 ? ` (limit ${formatNumber(inFlightLimit)})` : ""}`,
     ],
-    ["Rate limit", rate > 0 && `${pluralize(rate, "request")} per second`],
     ["Batch size", batch > 1 && `up to ${pluralize(batch, "record")}`],
     ["Custom headers", headers.join(", ")],
     [
