@@ -151,11 +151,16 @@ func TestOverdueJobIsReportedWhenEmptyAndFailsOncePerTimeLimit(t *testing.T) {
 	w := startScriptedWorker(t, altair.WorkOptions{Concurrency: 2, TimeLimit: time.Second})
 	w.wantReceive("low", "working").response <- fields{"messages": leased("old")}
 	w.nextSettle().response <- nil
-	w.wantReceive("low", "working").response <- fields{"messages": leased("early")}
-	outcome := w.nextSettle()
+	// A redelivery that takes longer than the time limit fails, which starts the next period.
+	var outcome scriptedRequest
+	waitFor(t, "a redelivery that does not fail", func() bool {
+		w.wantReceive("low", "working").response <- fields{"messages": leased("early")}
+		outcome = w.nextSettle()
+		outcome.response <- nil
+		return len(outcome.Failed) == 0
+	})
 	wantEqual(t, strings.Join(outcome.Release, " "), "early")
 	wantEqual(t, outcome.After == "", false)
-	outcome.response <- nil
 	w.wantReceive("low", "working").response <- fields{"isolate_ms": hourMs}
 	w.wantReceive("low", "isolating").response <- nil
 	w.wantReceive("high", "working").response <- nil

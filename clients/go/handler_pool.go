@@ -74,7 +74,7 @@ func (p *handlerPool) run(ctx context.Context, q *workerQueue, next job) {
 		if timer != nil && (!timer.Stop() || duration >= p.TimeLimit) {
 			reportTimeout()
 		}
-		p.results <- handlerResult{queue: q, lease: next.lease, outcome: result, err: err, started: started, duration: duration}
+		p.results <- handlerResult{queue: q, lease: next.lease, outcome: result.WithLocation(), err: err, started: started, duration: duration}
 	})
 }
 

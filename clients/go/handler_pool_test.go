@@ -2,6 +2,8 @@ package altair
 
 import (
 	"context"
+	"regexp"
+	"strings"
 	"testing"
 	"time"
 )
@@ -12,6 +14,16 @@ func TestTimeLimitErrorOmitsZeroUnits(t *testing.T) {
 		if got := timeLimitError(duration).Error(); got != "time limit of "+limit+" exceeded" {
 			t.Errorf("%s: got %q", limit, got)
 		}
+	}
+}
+
+func TestPanicNamesItsLocationEvenAfterALongMessage(t *testing.T) {
+	pool := newHandlerPool(context.Background(), WorkOptions{Concurrency: 1},
+		func(context.Context, QueueMessage) error { panic(strings.Repeat("x", 2000)) })
+	pool.run(context.Background(), nil, job{})
+	want := regexp.MustCompile(`^panic: x+\n  at \S+ \(handler_pool_test\.go:\d+\)$`)
+	if got := (<-pool.results).outcome.Reason; len(got) != 1000 || !want.MatchString(got) {
+		t.Errorf("got %q", got)
 	}
 }
 

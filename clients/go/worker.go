@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"log/slog"
 	"slices"
 	"time"
 )
@@ -44,6 +45,8 @@ type worker struct {
 }
 
 func runWorker(ctx context.Context, clients []*queueClient, o WorkOptions, handle Handler) error {
+	processWorkers.add(ctx, slog.Default())
+	defer processWorkers.remove()
 	stopping, stop := context.WithCancel(ctx)
 	defer stop()
 	lifetime, abort := context.WithCancel(context.WithoutCancel(ctx))

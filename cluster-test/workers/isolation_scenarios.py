@@ -1,4 +1,4 @@
-"""Scenarios for the three rules in docs/adr/0025-the-broker-isolates-crash-suspects.md."""
+"""Scenarios for the rules in docs/adr/0025-the-broker-isolates-crash-suspects.md."""
 
 import signal
 from dataclasses import replace
@@ -10,6 +10,7 @@ from job_scenarios import UNCANCELLABLE_WORKERS
 from prefetch_scenarios import check_crashes
 
 OTHER_JOBS = 20
+MAX_SUSPECT_WAIT_SECS = 45
 
 
 def lease_all_jobs(fixture: ScenarioFixture, language: str, lease: str) -> list[str]:
@@ -19,6 +20,12 @@ def lease_all_jobs(fixture: ScenarioFixture, language: str, lease: str) -> list[
     messages = fixture.api.call("POST", path, headers, max=count, wait="20s", lease=lease)["messages"]
     assert len(messages) == count, messages
     return [message["lease"] for message in messages]
+
+
+def abandon_jobs(fixture: ScenarioFixture, times: int) -> None:
+    """Let the leases of all jobs expire. The second expiry makes them suspects."""
+    for language in [*fixture.drivers] * times:
+        lease_all_jobs(fixture, language, "1s")
 
 
 def check_held_jobs_block_nothing(fixture: ScenarioFixture, running: int) -> None:
@@ -66,29 +73,51 @@ def suspect_beside_overdue_job(fixture: ScenarioFixture) -> None:
     """Check that a suspect is not blamed for a crash while a handler runs beyond its time limit."""
     fixture.restrict(*UNCANCELLABLE_WORKERS)
     fixture.create_queues(mode="queue", lease="10s", max_attempts=1, discard=True)
-    fixture.produce([fixture.held_job(None)])
+    fixture.produce([{"action": "crash"}])
+    abandon_jobs(fixture, times=1)
     leases = {language: lease_all_jobs(fixture, language, "1h") for language in fixture.drivers}
     fixture.produce([{"action": "hang"}])
-    for worker in fixture.start_workers(DRIVER_TIME_LIMIT="5s"):
+    for worker in fixture.start_workers(DRIVER_TIME_LIMIT="2s"):
         worker.wait_for("lost", 1)
         fixture.api.call("POST", f"queues/{worker.queue}/settle", extend=leases[worker.language], by="1s")
-        worker.wait_for("start", 0)
-        worker.kill()
-    fixture.open_gate()
+    for worker in fixture.workers:
+        worker.process.wait(TIMEOUT_SECS)
     for worker in fixture.start_workers():
-        worker.wait_for("end", 0)
+        worker.process.wait(TIMEOUT_SECS)
+        worker.expect("runs of the suspect", len(worker.attempts("start", 0)), 2)
+
+
+def slow_restart(fixture: ScenarioFixture) -> None:
+    """Check that a worker that starts after a suspect's lease has expired runs the other jobs first."""
+    fixture.create_queues(mode="queue")
+    fixture.produce([{"action": "crash"}])
+    abandon_jobs(fixture, times=2)
+    fixture.produce([{}] * OTHER_JOBS)
+    for language in fixture.drivers:
+        fixture.api.wait_for_queue(f"{fixture.topic}-{language}", leased_records=0)
+    for worker in fixture.start_workers(concurrency=OTHER_JOBS):
+        worker.process.wait(TIMEOUT_SECS)
+        worker.expect("jobs that ended before the crash", len(worker.attempts("end")), OTHER_JOBS)
+
+
+def killed_deployments(fixture: ScenarioFixture) -> None:
+    """Check that interrupted long jobs run together again: after one kill, or two in the full size."""
+    fixture.create_queues(mode="queue", max_attempts=2, discard=True)
+    fixture.produce([fixture.held_job(None)] * 30)
+    abandon_jobs(fixture, times=2 if fixture.long_job_secs > MAX_SUSPECT_WAIT_SECS else 1)
+    fixture.start_workers(concurrency=40)
+    check_held_jobs_block_nothing(fixture, running=30)
 
 
 def held_suspects(fixture: ScenarioFixture) -> None:
     """Check that one of two workers runs one suspect alone, while the other runs the other jobs.
 
-    With the default lease, an isolation lasts a minute, so it does not end before the check.
+    With the default lease, an isolation lasts 30 s, so it does not end before the check.
     """
     fixture.create_queues(mode="queue", max_attempts=2, discard=True)
     suspects = range(4)
     fixture.produce([fixture.held_job(None) for _ in suspects])
-    for language in fixture.drivers:
-        lease_all_jobs(fixture, language, "1s")
+    abandon_jobs(fixture, times=2)
     (directory := fixture.directory / "second").mkdir()
     second_workers = replace(fixture, directory=directory).start_workers()
     pairs = {pair[0].queue: pair for pair in zip(fixture.start_workers(), second_workers, strict=True)}
@@ -114,8 +143,7 @@ def hanging_suspect(fixture: ScenarioFixture) -> None:
     """Check that the only worker returns to other jobs while a suspect keeps running."""
     fixture.create_queues(mode="queue", lease="10s", max_attempts=1, discard=True)
     fixture.produce([fixture.held_job(None)])
-    for language in fixture.drivers:
-        lease_all_jobs(fixture, language, "1s")
+    abandon_jobs(fixture, times=2)
     fixture.start_workers()
     check_held_jobs_block_nothing(fixture, running=1)
 

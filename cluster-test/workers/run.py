@@ -42,6 +42,8 @@ BACKGROUND_SCENARIOS = [
     prefetch_scenarios.stale_prefetch,
     isolation_scenarios.held_suspects,
     isolation_scenarios.suspect_beside_overdue_job,
+    isolation_scenarios.killed_deployments,
+    isolation_scenarios.slow_restart,
     scenarios.blocking_key,
     job_scenarios.overdue_redelivery,
     job_scenarios.overdue_keyed_redelivery,

@@ -26,8 +26,14 @@ def poison_record(fixture: ScenarioFixture) -> None:
         worker.expect("attempts of the retried job", worker.attempts("start", 0), [1, 2, 3, 4, 5])
         worker.expect("calls", [len(worker.attempts("start", job)) for job in (1, 2, 3)], [3, 1, 1])
         own = [letter for letter in letters if letter["altair-dlq-queue"] == worker.queue]
-        causes = [(letter["altair-dlq-reason"], letter["altair-dlq-error"].split()[-1]) for letter in own]
+        causes = [
+            (letter["altair-dlq-reason"], letter["altair-dlq-error"].splitlines()[0].split()[-1])
+            for letter in own
+        ]
         worker.expect("dead letters", causes, [("attempts", "poison"), ("rejected", "unwanted")])
+        # The errors of Go and Rust have no stack.
+        has_location = "\n  at " in own[0]["altair-dlq-error"]
+        worker.expect("has a location", has_location, worker.language not in ("go", "rust"))
 
 
 def refused_rejection(fixture: ScenarioFixture) -> None:

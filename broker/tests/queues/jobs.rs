@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::cli::run_ok;
 use super::rest::{durable_config, post, produce, receive, restart, wait_for};
 use crate::support::rest::{call, cluster, get, http};
-use crate::support::{poll_until, start, start_with};
+use crate::support::{poll_until, start_with};
 
 async fn receive_as(address: SocketAddr, status: &str, lease: &str) -> Value {
     let headers = format!("content-type: application/json\r\naltair-worker: {status}, oldest_job_ms=0\r\n");
@@ -65,7 +65,9 @@ async fn only_a_crash_in_isolation_exhausts_a_record_through_any_broker() {
         )
         .await
     };
-    assert_eq!(request("id=a, state=working", "/messages/0").await["isolate_ms"], 0);
+    for _ in 0..2 {
+        assert_eq!(request("id=a, state=working", "/messages/0").await["isolate_ms"], 0);
+    }
     assert_eq!(request("id=b, state=working", "/isolate_ms").await["messages"], json!([]));
     let job = &get(address, "/api/v1/queues/q/jobs").await.1["jobs"][0];
     assert_eq!((&job["worker"], &job["failures"]), (&json!("a"), &json!(0)));
@@ -74,27 +76,9 @@ async fn only_a_crash_in_isolation_exhausts_a_record_through_any_broker() {
     wait_for(address, "queues/q/jobs", |page| page["jobs"][0]["state"] == "suspect").await;
     request("id=b, state=working", "/isolate_ms").await;
     let suspect = &request("id=b, state=empty", "/isolate_ms").await["messages"][0];
-    assert_eq!(suspect["attempt"], 3);
+    assert_eq!(suspect["attempt"], 4);
     post(address, "queues/q/settle", json!({"extend": [suspect["lease"]], "by": "1s"})).await;
     wait_for(address, "queues/q", |queue| queue["lag_records"] == 0).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn released_last_attempt_lets_other_records_go_first() {
-    let broker = start().await;
-    broker.topic("t", 1).await;
-    let (address, queue) = (
-        http(&broker),
-        json!({"name": "q", "topics": ["t"], "max_attempts": 2, "discard": true, "backoff": "0s..0s"}),
-    );
-    post(address, "queues", queue).await;
-    produce(address, "t", &["last attempt", "other"]).await;
-    for outcome in ["failed", "release"] {
-        let record = receive(address, "q", 1).await.remove(0);
-        assert_eq!(record["value"], "last attempt");
-        post(address, "queues/q/settle", json!({ outcome: [record["lease"]] })).await;
-    }
-    assert_eq!(receive(address, "q", 1).await[0]["value"], "other");
 }
 
 #[tokio::test(flavor = "multi_thread")]

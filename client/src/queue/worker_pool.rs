@@ -17,6 +17,7 @@ use wire::error_code::ErrorCode;
 use wire::worker_status::WorkerStatus;
 
 use super::handler_outcome::Outcome;
+use super::isolation::PROCESS_WORKERS;
 use super::job::{Confirmation, run_with_limit};
 use super::job_scheduler::{JobId, JobScheduler, WorkOptions, WorkerQueue};
 use super::lease_renewer::LeaseRenewer;
@@ -69,6 +70,12 @@ impl WorkerPool {
     pub(super) fn new(queues: Vec<WorkerQueue>, handler: RecordHandler, options: WorkOptions) -> Self {
         let scheduler = Mutex::new(JobScheduler::new(&queues, options));
         let time_limit = options.time_limit;
+        if PROCESS_WORKERS.add() {
+            tracing::warn!(
+                "another queue worker runs in this process, so a job can be dead-lettered for a crash that \
+                 the other worker caused; use one worker with several queues, or one process per worker"
+            );
+        }
         Self {
             shared: Arc::new(SharedPoolState { scheduler, handler, time_limit, job_finished: Notify::new() }),
             handler_tasks: JoinSet::new(),
@@ -191,6 +198,7 @@ impl WorkerPool {
 impl Drop for WorkerPool {
     /// A handler task is aborted only at its next await, and must not take another record before that.
     fn drop(&mut self) {
+        PROCESS_WORKERS.remove();
         self.shared.scheduler.lock().stop();
     }
 }

@@ -29,7 +29,7 @@ type Outcome struct {
 	Action Action
 	// Delay is set for [Release].
 	Delay time.Duration
-	// Reason is the text that a dead letter would store. It is set for [Failed] and [Rejected].
+	// Reason is the text that a dead letter would store, without stack frames. It is set for [Failed] and [Rejected].
 	Reason string
 	// Err is the error that the handler returned. After a panic, it has the panic's value and stack.
 	Err error

@@ -26,7 +26,7 @@ import { QueueMessage } from "./worker/queue-message.js";
  * @typedef {object} HandlerOutcome
  * @property {"done" | "release" | "failed" | "rejected"} action `release` follows a `Retry`, and `rejected` a `Reject`.
  * @property {number} [delay] The delay of a `release`, in milliseconds.
- * @property {string} [reason] The reason for `failed` or `rejected`, as it would appear in a dead letter.
+ * @property {string} [reason] The reason for `failed` or `rejected`, as in a dead letter, without stack frames.
  * @property {unknown} [error] The value that the handler threw.
  */
 

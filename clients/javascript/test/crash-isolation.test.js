@@ -107,14 +107,41 @@ test("an overdue job is reported in the state `empty`, and fails once per time l
   const { next, respond } = startScriptedWorker(context, { concurrency: 2, timeLimit: 1000 });
   await respond("working", { messages: [leased("old")] });
   (await next("settle")).respond(SETTLED);
-  await respond("working", { messages: [leased("early")] });
-  const outcome = await next("settle");
+  // A redelivery that takes longer than the time limit fails, which starts the next period.
+  let outcome;
+  do {
+    await respond("working", { messages: [leased("early")] });
+    outcome = await next("settle");
+    outcome.respond(SETTLED);
+  } while (outcome.failed);
   assert.deepEqual([outcome.release, Boolean(outcome.after)], [["early"], true]);
-  outcome.respond(SETTLED);
   await respond("working", { isolate_ms: HOUR_MS });
   assert.match(await respond("empty", { messages: [leased("new")], isolate_ms: HOUR_MS }), /oldest_job_ms=[1-9]/);
   (await next("settle")).respond(SETTLED);
   assert.deepEqual((await next("settle")).failed, ["new"]);
+});
+
+test("only concurrent workers cause a warning, and only one", options, async (context) => {
+  const warn = context.mock.method(console, "warn", () => {});
+  const { client, next } = startScriptedWorker(context);
+  await next("receive");
+  for (const count of [0, 1, 1]) {
+    assert.equal(warn.mock.callCount(), count);
+    await client.work({ queue: "other", signal: AbortSignal.abort() }, () => {});
+  }
+  assert.match(warn.mock.calls[0]?.arguments[0], /another queue worker/);
+});
+
+test("a failure names its location, even after a long message", options, async (context) => {
+  const { next, respond } = startScriptedWorker(context);
+  const charge = async () => {
+    throw new Error("x".repeat(2000));
+  };
+  await respond("working", { messages: [leased("job")] });
+  (await next("job")).respond(charge());
+  const { reason } = await next("settle");
+  assert.match(reason, /^x+\n {2}at charge \(crash-isolation\.test\.js:\d+:\d+\)/);
+  assert.equal(reason.length, 1000);
 });
 
 test("a worker holds one unprotected last attempt", options, async (context) => {

@@ -43,7 +43,7 @@ export type HandlerOutcome = {
      */
     delay?: number;
     /**
-     * The reason for `failed` or `rejected`, as it would appear in a dead letter.
+     * The reason for `failed` or `rejected`, as in a dead letter, without stack frames.
      */
     reason?: string;
     /**

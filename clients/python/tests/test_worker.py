@@ -11,6 +11,7 @@ import pytest
 
 from altair_client import AltairError, AsyncClient, Client, Record, Reject, Retry
 from altair_client._worker import queue_worker
+from altair_client._worker.isolation import WorkerCounter
 
 from harness import TIMEOUT, wait_for
 
@@ -41,6 +42,35 @@ def test_a_worker_on_another_thread_keeps_key_order_across_failures(client, prox
     assert sorted(handled, key=lambda n: n % 3) == sorted(range(300), key=lambda n: n % 3)
     wait_for(lambda: client.request("GET", f"/queues/{queue}")["lag_records"] == 0)
     assert "at most 7 days" in caplog.text, "the delay must not invalidate the whole request"
+
+
+def test_only_concurrent_workers_cause_a_warning_and_only_one(client, queue, caplog, monkeypatch):
+    monkeypatch.setattr(queue_worker, "_workers", WorkerCounter())
+    stopped, stop = threading.Event(), threading.Event()
+    stopped.set()
+
+    def run_two_workers():
+        for _ in range(2):
+            client.work(queue, print, stop=stopped)
+        return caplog.text.count("another queue worker")
+
+    counts = [run_two_workers()]
+    client.produce(queue, 1)
+    client.work(queue, lambda _: (counts.append(run_two_workers()), stop.set()), stop=stop)
+    assert counts == [0, 1]
+
+
+def test_a_failure_names_its_location(client, queue):
+    stop = threading.Event()
+
+    def handle(message):
+        return stop.set() or {}["vat_rate"]
+
+    client.produce(queue, 1)
+    client.work(queue, handle, stop=stop)
+    (job,) = client.request("GET", f"/queues/{queue}/jobs")["jobs"]
+    line = handle.__code__.co_firstlineno + 1
+    assert f"KeyError: 'vat_rate'\n  at handle (test_worker.py:{line})" in job.values()
 
 
 def test_a_lost_acknowledgement_is_retried_before_later_ones(client, proxy, queue):

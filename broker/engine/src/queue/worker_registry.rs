@@ -12,16 +12,21 @@ const WORKER_TIMEOUT_MS: i64 = 5_000;
 /// Suspects are withheld from other clients for this long after the last sign of a worker, which may be restarting or
 /// busy with the records of another broker.
 const WITHHOLD_MS: i64 = 60_000;
-/// A new registry has heard from every isolating worker after this time, because they report once a second.
-const DISCOVERY_MS: i64 = 1_500;
 /// Further workers receive records as usual, but isolate none.
 const MAX_WORKERS: usize = 10_000;
-/// A worker gets at least this long to finish its jobs. It is not asked if one of them is already older.
-const MIN_DRAIN_MS: i64 = 10_000;
+/// A silent worker is remembered for this long, so that it does not count as new after each long job.
+const RETENTION_MS: i64 = 3_600_000;
+/// Above this number of workers, the silent ones are forgotten at once.
+const MAX_RETAINED_WORKERS: usize = 1_000;
+/// A worker gets this long to finish its jobs. It is not asked if one of them is already older.
+const DRAIN_MS: u32 = 30_000;
 /// A queue's only worker takes no further suspect after it has isolated for this long.
 const TURN_MS: i64 = 5_000;
-/// After an isolation, a worker is not asked again for as long as it lasted, and at least for this time.
-const MIN_REST_MS: i64 = 1_000;
+/// After its start and after an isolation, a worker runs other records for this long.
+const REST_MS: i64 = 10_000;
+/// The rest of a worker that seems to have nothing else to do. In this time it receives from the other brokers, and a
+/// new registry gets a report from every isolating worker.
+const IDLE_REST_MS: i64 = 1_500;
 
 /// How the broker responds to a worker's receive request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,25 +45,32 @@ pub enum WorkerInstruction {
 struct RegisteredWorker {
     first_seen_ms: i64,
     live_until_ms: i64,
-    oldest_job_ms: i64,
+    oldest_job_ms: u64,
     isolating_since_ms: Option<i64>,
     /// True if this broker has given the worker a suspect during the current isolation.
     has_run_suspect: bool,
-    rests_until_ms: i64,
+    working_since_ms: i64,
+}
+
+impl RegisteredWorker {
+    /// True if the worker can begin an isolation.
+    fn is_available(&self, has_ready_records: bool, now_ms: i64) -> bool {
+        let rest_ms = if has_ready_records || self.oldest_job_ms > 0 { REST_MS } else { IDLE_REST_MS };
+        self.isolating_since_ms.is_none()
+            && now_ms - self.working_since_ms >= rest_ms
+            && self.oldest_job_ms < u64::from(DRAIN_MS)
+    }
 }
 
 /// The workers of one queue, as one broker sees them. All times are cluster time, in Unix milliseconds.
 #[derive(Debug, Default)]
 pub struct WorkerRegistry {
     workers: BTreeMap<Arc<str>, RegisteredWorker>,
-    /// Since when suspects have been waiting without interruption.
-    suspects_since_ms: Option<i64>,
     /// The number of waiting suspects at the last tick.
     suspect_count: usize,
     stalled_since_ms: Option<i64>,
-    /// When a worker last sent a request or was seen to hold a lease, within [`WITHHOLD_MS`].
+    /// When a worker last sent a request or lost a lease, within [`WITHHOLD_MS`].
     last_active_ms: Option<i64>,
-    first_request_ms: Option<i64>,
     pruned_ms: i64,
 }
 
@@ -74,10 +86,7 @@ impl WorkerRegistry {
                 self.workers.remove(&id);
             }
         }
-        if self.last_active_ms.is_some_and(|active_ms| now_ms - active_ms >= WITHHOLD_MS) {
-            self.last_active_ms =
-                dispatchers.iter().any(|dispatcher| dispatcher.has_busy_worker()).then_some(now_ms);
-        }
+        self.last_active_ms.take_if(|active_ms| now_ms - *active_ms >= WITHHOLD_MS);
         let previous_count = std::mem::take(&mut self.suspect_count);
         for dispatcher in dispatchers {
             dispatcher.set_has_isolating_workers(self.last_active_ms.is_some(), now_ms);
@@ -100,7 +109,8 @@ impl WorkerRegistry {
         }
         if now_ms - self.pruned_ms >= WORKER_TIMEOUT_MS {
             self.pruned_ms = now_ms;
-            self.workers.retain(|_, worker| now_ms < worker.live_until_ms.max(worker.rests_until_ms));
+            let retention_ms = if self.workers.len() > MAX_RETAINED_WORKERS { 0 } else { RETENTION_MS };
+            self.workers.retain(|_, worker| now_ms < worker.live_until_ms + retention_ms);
         }
     }
 
@@ -118,14 +128,16 @@ impl WorkerRegistry {
     ) -> WorkerInstruction {
         self.register(status, now_ms);
         self.last_active_ms = Some(now_ms);
-        let mut has_suspects = false;
+        let (mut has_suspects, mut has_ready_records) = (false, false);
         for dispatcher in dispatchers {
             dispatcher.set_has_isolating_workers(true, now_ms);
             dispatcher.check_isolation(status, now_ms);
+            dispatcher.release_overdue_suspects(now_ms);
             has_suspects |= !is_paused && dispatcher.suspect_count() > 0;
+            has_ready_records |= dispatcher.is_ready();
         }
-        self.suspects_since_ms = has_suspects.then(|| self.suspects_since_ms.unwrap_or(now_ms));
-        self.isolate(status, now_ms).unwrap_or(match status.state {
+        let step = if has_suspects { self.isolate(status, has_ready_records, now_ms) } else { None };
+        step.unwrap_or(match status.state {
             WorkerState::Working => WorkerInstruction::Receive,
             WorkerState::Isolating | WorkerState::Empty => WorkerInstruction::Nothing,
         })
@@ -136,18 +148,18 @@ impl WorkerRegistry {
         if self.workers.len() >= MAX_WORKERS && !self.workers.contains_key(&status.id) {
             return;
         }
-        let worker = self
-            .workers
-            .entry(status.id.clone())
-            .or_insert_with(|| RegisteredWorker { first_seen_ms: now_ms, ..RegisteredWorker::default() });
-        self.first_request_ms.get_or_insert(now_ms);
+        let worker = self.workers.entry(status.id.clone()).or_insert_with(|| RegisteredWorker {
+            first_seen_ms: now_ms,
+            working_since_ms: now_ms,
+            ..RegisteredWorker::default()
+        });
         worker.live_until_ms = now_ms + WORKER_TIMEOUT_MS;
-        worker.oldest_job_ms = i64::try_from(status.oldest_job_ms).unwrap_or(i64::MAX);
+        worker.oldest_job_ms = status.oldest_job_ms;
         if status.state != WorkerState::Working {
             // Another broker or another queue may have begun the isolation.
             worker.isolating_since_ms.get_or_insert(now_ms);
-        } else if let Some(since_ms) = worker.isolating_since_ms.take() {
-            worker.rests_until_ms = now_ms + (now_ms - since_ms).max(MIN_REST_MS);
+        } else if worker.isolating_since_ms.take().is_some() {
+            worker.working_since_ms = now_ms;
             worker.has_run_suspect = false;
         }
     }
@@ -168,25 +180,25 @@ impl WorkerRegistry {
     }
 
     /// Returns the next step of the worker's isolation, or `None` if it should not isolate a suspect now.
-    fn isolate(&mut self, status: &WorkerStatus, now_ms: i64) -> Option<WorkerInstruction> {
-        let drain_ms = ((now_ms - self.suspects_since_ms?) / 4).max(MIN_DRAIN_MS);
+    fn isolate(
+        &mut self,
+        status: &WorkerStatus,
+        has_ready_records: bool,
+        now_ms: i64,
+    ) -> Option<WorkerInstruction> {
         let count = self.live(now_ms).count();
         let others =
             self.live(now_ms).filter(|(id, worker)| **id != status.id && worker.isolating_since_ms.is_some());
         let vacancies = (count / 2).max(1).saturating_sub(others.count());
-        let available = self.live(now_ms).filter(|(_, worker)| {
-            worker.isolating_since_ms.is_none()
-                && worker.rests_until_ms <= now_ms
-                && worker.oldest_job_ms < drain_ms
-        });
-        let is_chosen = available.take(vacancies).any(|(id, _)| *id == status.id)
-            && now_ms - self.first_request_ms? >= DISCOVERY_MS
-            && self.can_spare(&status.id, now_ms);
+        let available =
+            self.live(now_ms).filter(|(_, worker)| worker.is_available(has_ready_records, now_ms));
+        let is_chosen =
+            available.take(vacancies).any(|(id, _)| *id == status.id) && self.can_spare(&status.id, now_ms);
         let worker = self.workers.get_mut(&status.id)?;
         match status.state {
             WorkerState::Working if is_chosen => {
                 worker.isolating_since_ms = Some(now_ms);
-                Some(WorkerInstruction::Drain(u32::try_from(drain_ms).unwrap_or(u32::MAX)))
+                Some(WorkerInstruction::Drain(DRAIN_MS))
             }
             WorkerState::Empty if vacancies > 0 => {
                 let is_turn_over =

@@ -4,7 +4,10 @@ package outcome
 import (
 	"errors"
 	"fmt"
+	"path"
+	"runtime"
 	"runtime/debug"
+	"strings"
 	"time"
 )
 
@@ -28,6 +31,22 @@ type Outcome struct {
 	Action Action
 	Delay  time.Duration
 	Reason string
+	// location has the innermost frames of a panic.
+	location string
+}
+
+const (
+	maxReasonChars = 1000
+	maxFrames      = 5
+)
+
+// WithLocation appends the frames of a panic to the reason, which is shortened if they would not fit.
+func (o Outcome) WithLocation() Outcome {
+	if o.location != "" {
+		location := fmt.Sprintf("%.*s", maxReasonChars/2, o.location)
+		o.Reason = fmt.Sprintf("%.*s%s", max(maxReasonChars-len(location), maxReasonChars/2), o.Reason, location)
+	}
+	return o
 }
 
 // Error is an error with which a handler requests another action than Fail.
@@ -46,9 +65,10 @@ func Run(handle func() error, report func(Outcome, error)) {
 	var err error
 	defer func() {
 		if value := recover(); value != nil {
-			// The stack is for the application's log, not for the dead letter.
+			// The full stack is for the application's log, not for the dead letter.
 			err = fmt.Errorf("panic: %v", value)
 			result, err = classify(err), fmt.Errorf("%w\n%s", err, debug.Stack())
+			result.location = panicLocation()
 		} else if result.Action == "" {
 			err = errors.New("the goroutine exited without returning")
 			result = classify(err)
@@ -59,12 +79,29 @@ func Run(handle func() error, report func(Outcome, error)) {
 	result = classify(err)
 }
 
+// panicLocation describes the handler's frames. Only the function that recovers the panic may call it.
+func panicLocation() string {
+	var callers [32]uintptr
+	frames := runtime.CallersFrames(callers[:runtime.Callers(3, callers[:])])
+	var lines []string
+	for len(lines) < maxFrames {
+		frame, _ := frames.Next()
+		name := path.Base(frame.Function)
+		if frame.PC == 0 || strings.Contains(name, "(*handlerPool).run") {
+			break
+		}
+		if !strings.HasPrefix(name, "runtime.") {
+			lines = append(lines, fmt.Sprintf("\n  at %s (%s:%d)", name, path.Base(frame.File), frame.Line))
+		}
+	}
+	return strings.Join(lines, "")
+}
+
 func classify(err error) Outcome {
 	if err == nil {
 		return Outcome{Action: Acknowledge}
 	}
-	// Brokers store 1,000 characters of a reason.
-	result := Outcome{Action: Fail, Reason: fmt.Sprintf("%.1000s", err.Error())}
+	result := Outcome{Action: Fail, Reason: fmt.Sprintf("%.*s", maxReasonChars, err.Error())}
 	var requested *Error
 	if errors.As(err, &requested) {
 		result.Action, result.Delay = requested.Action, min(requested.Delay, maxSentDelay)

@@ -1,6 +1,6 @@
 import { AltairError } from "../error.js";
 import { describeDuration } from "../serialize.js";
-import { callHandler, outcomeFromThrown } from "./outcome.js";
+import { addLocation, callHandler, outcomeFromThrown } from "./outcome.js";
 import { PrefetchBuffer } from "./prefetch-buffer.js";
 import { PrefetchWindow } from "./prefetch-window.js";
 
@@ -208,7 +208,7 @@ export class HandlerPool {
       }
       if (this.#running.delete(message)) {
         if (outcome.list === "failed") onError(error, message);
-        buffer.settle(job, outcome);
+        buffer.settle(job, addLocation(outcome, error));
       } else {
         this.#overdue.delete(message);
         this.#hungSince = Number.POSITIVE_INFINITY;

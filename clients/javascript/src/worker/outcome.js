@@ -3,6 +3,7 @@
 import { toMilliseconds } from "../serialize.js";
 
 const MAX_REASON_CHARS = 1000;
+const MAX_FRAMES = 5;
 /** Too long for a retry, but still a valid duration. An invalid one would fail the whole settle request. */
 const MAX_SENT_DELAY_MS = 365 * 86_400_000;
 
@@ -51,11 +52,41 @@ export async function callHandler(handler, message) {
  */
 export function outcomeFromThrown(thrown) {
   if (thrown instanceof Retry) return { list: "release", afterMs: Math.min(thrown.delayMs, MAX_SENT_DELAY_MS) };
+  return { list: thrown instanceof Reject ? "rejected" : "failed", reason: formatReason(describe(thrown)) };
+}
+
+/**
+ * Appends the innermost frames of a failure to its reason, which is shortened if they would not fit.
+ * @param {Outcome} outcome
+ * @param {unknown} thrown
+ * @returns {Outcome}
+ */
+export function addLocation(outcome, thrown) {
+  if (outcome.list !== "failed") return outcome;
+  const location = describeFrames(thrown).slice(0, MAX_REASON_CHARS / 2);
+  return { ...outcome, reason: formatReason(outcome.reason?.slice(0, MAX_REASON_CHARS - location.length) + location) };
+}
+
+/** Omits directories, and the frames of the runtime and of the worker. @param {any} thrown */
+function describeFrames(thrown) {
+  try {
+    const [stack = ""] = String(thrown?.stack).split(
+      /\n +at (?:async )?(?:QueueWorker\.#handler|#handler|callHandler) /,
+    );
+    return (stack.match(/(?<=^ {4}at ).*:\d+\)?$/gm) ?? [])
+      .filter((frame) => !/(^|[( ])node:/.test(frame))
+      .slice(0, MAX_FRAMES)
+      .map((frame) => `\n  at ${frame.replace(/^([^(/\\]*\()?.*[/\\]/, "$1")}`)
+      .join("");
+  } catch {
+    return "";
+  }
+}
+
+/** @param {string} text */
+function formatReason(text) {
   // A lone surrogate would make the broker reject the whole request, including the outcomes of other messages.
-  const reason = describe(thrown)
-    .slice(0, MAX_REASON_CHARS)
-    .replace(/\p{Surrogate}/gu, "\ufffd");
-  return { list: thrown instanceof Reject ? "rejected" : "failed", reason };
+  return text.slice(0, MAX_REASON_CHARS).replace(/\p{Surrogate}/gu, "\ufffd");
 }
 
 /** @param {any} thrown */

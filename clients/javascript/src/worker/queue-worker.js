@@ -23,6 +23,9 @@ const BUSY_RECEIVE_WAIT_MS = 250;
 const EARLY_RESPONSE_BACKOFF_MS = 100;
 const MAX_LOGGED_JOBS = 20;
 
+let runningWorkers = 0;
+let hasWarnedOfSharedProcess = false;
+
 /** Receives the messages of its queues for a `HandlerPool`, until it is stopped or gets a permanent error. */
 export class QueueWorker {
   #brokers;
@@ -55,10 +58,12 @@ export class QueueWorker {
   async run() {
     const { signal } = this.#options;
     signal?.addEventListener("abort", this.#wake);
+    countWorker();
     try {
       const queues = await Promise.all(this.#endpoints.map((endpoint) => this.#describe(endpoint).catch(this.#fail)));
       if (!this.#isStopping()) await this.#work(queues.filter((queue) => queue !== undefined));
     } finally {
+      runningWorkers -= 1;
       signal?.removeEventListener("abort", this.#wake);
     }
     if (this.#fatalError) throw this.#fatalError;
@@ -206,6 +211,17 @@ export class QueueWorker {
       this.#fail(thrown);
     }
   }
+}
+
+/** Warns once if workers share a process, because neither can then run a job alone. */
+function countWorker() {
+  runningWorkers += 1;
+  if (runningWorkers === 1 || hasWarnedOfSharedProcess) return;
+  hasWarnedOfSharedProcess = true;
+  console.warn(
+    "altair: another queue worker runs in this process, so a job can be dead-lettered for a crash that " +
+      "the other worker caused; use one worker with several queues, or one process per worker",
+  );
 }
 
 /** @param {QueueMessage} message */

@@ -35,3 +35,10 @@ export declare function callHandler<Message>(handler: (message: Message) => unkn
  * @returns {Outcome}
  */
 export declare function outcomeFromThrown(thrown: unknown): Outcome;
+/**
+ * Appends the innermost frames of a failure to its reason, which is shortened if they would not fit.
+ * @param {Outcome} outcome
+ * @param {unknown} thrown
+ * @returns {Outcome}
+ */
+export declare function addLocation(outcome: Outcome, thrown: unknown): Outcome;

@@ -2,6 +2,7 @@
 //! has caught up again, which can take days.
 
 use super::parked_records::PARKED_DUE_MS;
+use super::unacked_record::SuspectWait;
 use super::{BlockedRecordAckState, QueueDispatcher, RecordDeliveryState, RecordRetryState};
 
 impl QueueDispatcher {
@@ -16,6 +17,9 @@ impl QueueDispatcher {
         self.suspects.isolated.clear();
         let mut retries = Vec::new();
         for (&offset, entry) in &mut self.pending {
+            if let SuspectWait::Until(until_ms) = &mut entry.suspect_wait {
+                move_back(until_ms);
+            }
             let due_ms = match &mut entry.state {
                 RecordDeliveryState::Completing | RecordDeliveryState::Delayed(PARKED_DUE_MS) => continue,
                 RecordDeliveryState::Leased { until_ms, .. } => {

@@ -1,7 +1,7 @@
 //! Decides which expired leases count as failures, and withholds the records that may have crashed their workers (ADR 25).
 //!
-//! A crash suspect waits for a worker that runs it alone. If the queue has no such workers, its suspects are paced
-//! instead: the next one becomes ready when the previous one is settled, or has been leased for a second.
+//! A crash suspect waits a limited time for a worker that runs it alone. If the queue has no such workers, its suspects
+//! are paced instead: the next one becomes ready when the previous one is settled, or has been leased for a second.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -10,19 +10,40 @@ use wire::worker_status::{WorkerState, WorkerStatus};
 
 use super::QueueDispatcher;
 use super::suspect_state::{AdmittedCrashSuspect, IsolatedLease};
-use super::unacked_record::{LeaseHolder, RecordDeliveryState, UnackedRecord};
-use crate::queue::{DeadLetterReason, DispatchedRecord, LeaseRequestOptions, RecordRetryState};
+use super::unacked_record::{LeaseHolder, RecordDeliveryState, SuspectWait, UnackedRecord};
+use crate::queue::{Backoff, DeadLetterReason, DispatchedRecord, LeaseRequestOptions, RecordRetryState};
 
 /// How long the lease on a paced record holds back the next one.
 const PACING_INTERVAL_MS: i64 = 1_000;
 /// A record with this many consecutive expiries is a suspect, however many attempts it has left.
 const SUSPICIOUS_EXPIRIES: u32 = 2;
-/// After one expiry, a suspect runs alone for at most this time. Each further expiry quadruples it.
-const BASE_ISOLATION_MS: u32 = 60_000;
+/// A suspect runs alone for at most this time, and waits at least this long for its turn.
+const BASE_LIMIT_MS: u32 = 30_000;
+/// Deployments can explain this many consecutive expiries. Each further one doubles the limit.
+const TOLERATED_EXPIRIES: u32 = 4;
+const OVERDUE_CHECK_INTERVAL_MS: u64 = 1_000;
 /// An isolating worker reports once a second, so it has crashed within this time after its last report.
 const REPORT_TIMEOUT_MS: i64 = 10_000;
 
+fn limit_ms(expiries: u32) -> u32 {
+    BASE_LIMIT_MS.saturating_mul(2_u32.saturating_pow(expiries.saturating_sub(TOLERATED_EXPIRIES)))
+}
+
+/// How long a suspect waits for an isolation. The jitter separates a crashing job from those that expired with it.
+fn wait_ms(offset: u64, expiries: u32) -> i64 {
+    // Fibonacci hashing spreads consecutive offsets evenly.
+    let hash =
+        offset.wrapping_add(1).wrapping_mul(u64::from(expiries) + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    let (min_ms, max_ms) = (i64::from(BASE_LIMIT_MS), i64::from(limit_ms(expiries)) * 3 / 2);
+    min_ms + (max_ms - min_ms) * i64::from(hash.to_be_bytes()[0]) / 256
+}
+
 impl QueueDispatcher {
+    /// Sets the backoff of a record that has crashed a worker while it ran alone.
+    pub fn set_crash_backoff(&mut self, backoff: Backoff) {
+        self.suspects.backoff = backoff;
+    }
+
     /// Number of crash suspects that wait for a worker to run them alone.
     #[must_use]
     pub fn suspect_count(&self) -> usize {
@@ -61,8 +82,7 @@ impl QueueDispatcher {
                 self.dead_letter(offset, DeadLetterReason::Expired, None);
                 continue;
             }
-            let limit_ms = BASE_ISOLATION_MS.saturating_mul(4_u32.saturating_pow(expiries.saturating_sub(1)));
-            let isolate_ms = held_ms.max(lease_ms).saturating_mul(2).min(limit_ms);
+            let isolate_ms = held_ms.max(lease_ms).saturating_mul(2).min(limit_ms(expiries));
             let lease = self.next_lease(false) | self.last_attempt_flag(offset);
             let record =
                 self.lease_record(offset, lease, now_ms..now_ms + i64::from(lease_ms), LeaseHolder::Worker);
@@ -120,12 +140,27 @@ impl QueueDispatcher {
         self.max_leased.saturating_sub(self.leased.len() + usize::from(is_reserved))
     }
 
-    /// True if a worker that can isolate a job holds a record.
-    pub(in crate::queue) fn has_busy_worker(&self) -> bool {
-        self.leased
-            .iter()
-            .filter_map(|(_, offset)| self.pending.get(offset))
-            .any(|entry| entry.worker.is_some())
+    /// Starts the wait of new suspects, and makes those ready whose wait is over. Called for each request of a worker.
+    pub(in crate::queue) fn release_overdue_suspects(&mut self, now_ms: i64) {
+        if now_ms.abs_diff(self.suspects.checked_ms) < OVERDUE_CHECK_INTERVAL_MS {
+            return;
+        }
+        self.suspects.checked_ms = now_ms;
+        self.suspects.waiting.retain(|&offset| {
+            let Some(entry) = self.pending.get_mut(&offset) else { return false };
+            match entry.suspect_wait {
+                SuspectWait::NotStarted => {
+                    entry.suspect_wait = SuspectWait::Until(now_ms + wait_ms(offset, entry.expiries));
+                }
+                SuspectWait::Until(until_ms) if until_ms <= now_ms => {
+                    entry.suspect_wait = SuspectWait::Over;
+                    self.ready.insert(offset);
+                    return false;
+                }
+                _ => {}
+            }
+            true
+        });
     }
 
     /// Returns the workers whose leases have expired since the last call.
@@ -155,6 +190,9 @@ impl QueueDispatcher {
         let entry = self.pending.entry(offset).or_default();
         entry.has_expired = entry.last_holder != LeaseHolder::Other;
         entry.held_ms = u32::try_from((expiry_ms - entry.leased_ms).max(0)).unwrap_or(u32::MAX);
+        if entry.suspect_wait != SuspectWait::Unlimited {
+            entry.suspect_wait = SuspectWait::NotStarted;
+        }
         if entry.worker.is_none() && entry.last_holder != LeaseHolder::Inherited {
             return self.record_failure(offset, now_ms, now_ms);
         }
@@ -167,11 +205,16 @@ impl QueueDispatcher {
                     .reported_ms
                     .is_some_and(|at_ms| expiry_ms.min(at_ms + REPORT_TIMEOUT_MS) <= isolated.until_ms)
         });
+        if !ran_alone {
+            return self.requeue(offset, now_ms, now_ms);
+        }
+        entry.suspect_wait = SuspectWait::Unlimited;
         let total = entry.failures.saturating_add(entry.expiries);
-        if ran_alone && (1..=total).contains(&self.policy.max_attempts) {
+        if (1..=total).contains(&self.policy.max_attempts) {
             entry.failures = total;
         }
-        self.requeue(offset, now_ms, now_ms)
+        let due_ms = now_ms.saturating_add_unsigned(self.suspects.backoff.delay_ms(total, lease));
+        self.requeue(offset, due_ms, now_ms)
     }
 
     /// Makes a due record available for delivery.
@@ -179,8 +222,15 @@ impl QueueDispatcher {
         let entry = self.pending.entry(offset).or_default();
         entry.state = RecordDeliveryState::Ready;
         let after_next_expiry = entry.failures.saturating_add(entry.expiries).saturating_add(1);
-        let is_nearly_exhausted = (1..=after_next_expiry).contains(&self.policy.max_attempts);
-        if entry.has_expired && (entry.expiries >= SUSPICIOUS_EXPIRIES || is_nearly_exhausted) {
+        // An expiry counts as a failure only for a client that reports no status.
+        let is_nearly_exhausted =
+            entry.worker.is_none() && (1..=after_next_expiry).contains(&self.policy.max_attempts);
+        let is_suspect = match entry.suspect_wait {
+            SuspectWait::NotStarted => entry.expiries >= SUSPICIOUS_EXPIRIES || is_nearly_exhausted,
+            SuspectWait::Until(_) | SuspectWait::Unlimited => true,
+            SuspectWait::Over => false,
+        };
+        if entry.has_expired && is_suspect {
             self.suspects.waiting.insert(offset);
         } else {
             self.ready.insert(offset);

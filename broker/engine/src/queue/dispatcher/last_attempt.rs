@@ -4,7 +4,6 @@ use wire::lease::LAST_ATTEMPT_FLAG;
 
 use super::QueueDispatcher;
 use super::unacked_record::UnackedRecord;
-use crate::queue::{DispatchedRecord, LeaseRequestOptions};
 
 impl QueueDispatcher {
     /// Lowers `limit` to the number of deliverable records that precede the first ready record on its last attempt.
@@ -16,20 +15,6 @@ impl QueueDispatcher {
         let entries = self.ready.iter().filter_map(|offset| self.pending.get(offset));
         let deliverable = entries.filter(|entry| entry.expires_ms > now_ms);
         deliverable.take(limit).position(|entry| self.is_last_attempt(entry)).unwrap_or(limit)
-    }
-
-    /// Like [`QueueDispatcher::lease_records`], but skips the records on their last attempt.
-    pub fn lease_without_last_attempts(
-        &mut self,
-        request: LeaseRequestOptions,
-        now_ms: i64,
-    ) -> Vec<DispatchedRecord> {
-        let (mut skipped, others) =
-            self.ready.iter().partition(|offset| self.last_attempt_flag(**offset) != 0);
-        self.ready = others;
-        let leased = self.lease_records(request, now_ms);
-        self.ready.append(&mut skipped);
-        leased
     }
 
     /// Returns the flag for the record's next lease number, or 0.

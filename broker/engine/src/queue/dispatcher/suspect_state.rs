@@ -3,10 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use crate::queue::Backoff;
+
 #[derive(Debug, Default)]
 pub(super) struct CrashSuspects {
     /// The suspects that are due.
     pub(super) waiting: BTreeSet<u64>,
+    /// When `waiting` was last checked for overdue suspects.
+    pub(super) checked_ms: i64,
+    /// The delay after a crash in isolation.
+    pub(super) backoff: Backoff,
     /// Where the search for the next suspect starts.
     pub(super) next_offset: u64,
     /// The lease that each worker runs alone.

@@ -47,12 +47,25 @@ pub(super) struct UnackedRecord {
     pub(super) expiries: u32,
     /// How long the last expired lease lasted, with its renewals.
     pub(super) held_ms: u32,
+    pub(super) suspect_wait: SuspectWait,
+}
+
+/// How long a record waits for an isolation, if it is a crash suspect.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum SuspectWait {
+    /// The wait begins with a worker's next request, so that a slow restart does not use it up.
+    NotStarted,
+    Until(i64),
+    /// The record is delivered like any other, until its lease expires again.
+    Over,
+    /// The record has crashed a worker while it ran alone.
+    Unlimited,
 }
 
 impl UnackedRecord {
     /// Records that a handler has run the record without a crash.
     pub(super) fn clear_suspicion(&mut self) {
-        (self.has_expired, self.expiries) = (false, 0);
+        (self.has_expired, self.expiries, self.suspect_wait) = (false, 0, SuspectWait::NotStarted);
     }
 }
 
@@ -98,6 +111,7 @@ impl Default for UnackedRecord {
             has_expired: false,
             expiries: 0,
             held_ms: 0,
+            suspect_wait: SuspectWait::NotStarted,
         }
     }
 }

@@ -8,15 +8,16 @@ use proptest::prelude::*;
 use wire::worker_status::{WorkerState, WorkerStatus};
 
 use crate::queue::{
-    AckState, DeliveryPolicy, DispatchedRecord, DispatcherInputRecord, LeaseRequestOptions, QueueDispatcher,
-    WorkerInstruction, WorkerRegistry,
+    AckState, Backoff, DeliveryPolicy, DispatchedRecord, DispatcherInputRecord, JobState,
+    LeaseRequestOptions, QueueDispatcher, WorkerInstruction, WorkerRegistry,
 };
 
 const STEP_MS: i64 = 250;
 const LEASE_MS: u32 = 3_000;
 const TIME_LIMIT_MS: i64 = 60_000;
 const END_MS: i64 = 4 * 3_600_000;
-const HANDLERS: usize = 4;
+/// How long a healthy job can wait beside an idle handler: its own wait as a suspect, and one isolation.
+const MAX_DELAY_MS: i64 = 80_000;
 /// The indexes of the leaders of each queue, in priority order.
 const QUEUES: [[usize; 2]; 2] = [[0, 1], [2, 3]];
 
@@ -29,10 +30,19 @@ struct ModelJob {
     crashes: bool,
 }
 
+fn healthy(duration_ms: i64) -> ModelJob {
+    ModelJob { key: 0, duration_ms, failures: 0, crashes: false }
+}
+
+fn crashing(duration_ms: i64) -> ModelJob {
+    ModelJob { crashes: true, ..healthy(duration_ms) }
+}
+
 fn job() -> impl Strategy<Value = ModelJob> {
     let behaviour = prop_oneof![
         12 => (Just(0), 0..2_u32, Just(false)),
         4 => (0..15_000_i64, 0..4_u32, Just(false)),
+        1 => (0..120_000_i64, Just(0), Just(false)),
         1 => (Just(TIME_LIMIT_MS), Just(u32::MAX), Just(false)),
         2 => (0..25_000_i64, 0..2_u32, Just(true)),
     ];
@@ -51,6 +61,7 @@ struct ModelLeader {
     dispatcher: QueueDispatcher,
     registry: WorkerRegistry,
     own_failures: BTreeMap<u64, u32>,
+    /// The jobs that ran alone when their worker crashed or was killed.
     crashed_alone: BTreeSet<u64>,
     /// The leases that workers held when a leader was killed.
     lost_leases: BTreeSet<u64>,
@@ -123,6 +134,8 @@ impl ModelLeader {
 #[derive(Default)]
 struct ModelWorker {
     id: Arc<str>,
+    handlers: usize,
+    starts_ms: i64,
     /// The lease and the start time, by leader and offset.
     running: BTreeMap<(usize, u64), (u64, i64)>,
     /// The keyed records that were redelivered while they ran. Each starts again when its handler has returned.
@@ -178,7 +191,7 @@ impl ModelWorker {
         let status = WorkerStatus::new(self.id.clone(), state, oldest_ms.unwrap_or(0));
         queue.into_iter().any(|index| {
             let (records, isolate_ms) =
-                leaders[index].receive(&status, HANDLERS - self.running.len(), now_ms);
+                leaders[index].receive(&status, self.handlers - self.running.len(), now_ms);
             if state == WorkerState::Empty && self.loses_suspect {
                 return false;
             }
@@ -224,63 +237,221 @@ impl ModelWorker {
     }
 
     fn has_idle_handler(&self) -> bool {
-        self.isolation.is_none() && self.running.len() < HANDLERS
+        self.isolation.is_none() && self.running.len() < self.handlers
     }
 }
 
-proptest! {
-    #[test]
-    fn only_guilty_jobs_become_dead_letters_while_the_others_run(
-        jobs in prop::collection::vec(prop::collection::vec(job(), 0..20), 4),
-        (keyed, max_attempts, worker_count) in (any::<bool>(), 1..5_u32, 1..5_usize),
-        leader_changes in prop::collection::btree_map(0..800_i64, (0..4_usize, any::<bool>()), 0..6),
-        lost_responses in prop::collection::btree_set(0..800_i64, 0..80),
-    ) {
-        run_model(jobs, DeliveryPolicy { keyed, max_attempts }, worker_count, &leader_changes, &lost_responses);
-    }
-}
-
-fn run_model(
-    jobs: Vec<Vec<ModelJob>>,
-    policy: DeliveryPolicy,
+/// The workers and the faults of one run. Faults are given by step.
+#[derive(Debug, Default)]
+struct ModelScenario {
     worker_count: usize,
-    leader_changes: &BTreeMap<i64, (usize, bool)>,
-    lost_responses: &BTreeSet<i64>,
-) {
-    let mut leaders: Vec<_> = jobs.into_iter().map(|jobs| ModelLeader::new(jobs, policy)).collect();
-    let start = |slot: usize, step: i64| ModelWorker {
-        id: format!("{slot}-{step}").into(),
-        ..ModelWorker::default()
-    };
-    let (mut workers, mut occupied_ms): (Vec<_>, _) =
-        ((0..worker_count).map(|slot| start(slot, 0)).collect(), 0);
-    for step in 1..END_MS / STEP_MS {
-        let now_ms = step * STEP_MS;
-        if let Some(&(index, is_graceful)) = leader_changes.get(&step) {
-            leaders[index].replace(is_graceful, now_ms);
+    handlers: usize,
+    restart_ms: i64,
+    /// The index of the leader, and whether it stops gracefully.
+    leader_changes: BTreeMap<i64, (usize, bool)>,
+    lost_responses: BTreeSet<i64>,
+    /// How many workers a deployment kills.
+    kills: BTreeMap<i64, usize>,
+}
+
+struct ModelCluster {
+    scenario: ModelScenario,
+    leaders: Vec<ModelLeader>,
+    workers: Vec<ModelWorker>,
+    now_ms: i64,
+    crashes: u32,
+    /// For how long all workers have been isolating.
+    occupied_ms: i64,
+}
+
+impl ModelCluster {
+    fn new(mut jobs: Vec<Vec<ModelJob>>, policy: DeliveryPolicy, scenario: ModelScenario) -> Self {
+        jobs.resize(4, Vec::new());
+        let leaders = jobs.into_iter().map(|jobs| ModelLeader::new(jobs, policy)).collect();
+        let workers = (0..scenario.worker_count).map(|slot| start_worker(&scenario, slot, 0)).collect();
+        Self { scenario, leaders, workers, now_ms: 0, crashes: 0, occupied_ms: 0 }
+    }
+
+    fn inject_faults(&mut self) {
+        let Self { scenario, leaders, workers, now_ms, .. } = self;
+        let step = *now_ms / STEP_MS;
+        if let Some(&(index, is_graceful)) = scenario.leader_changes.get(&step) {
+            leaders[index].replace(is_graceful, *now_ms);
             if !is_graceful {
                 let held = workers.iter().flat_map(|worker| worker.running.range((index, 0)..(index + 1, 0)));
                 leaders[index].lost_leases.extend(held.map(|(_, (lease, _))| *lease));
             }
         }
-        for (slot, worker) in workers.iter_mut().enumerate() {
-            if worker.run_jobs(&mut leaders, now_ms) {
-                *worker = start(slot, step);
+        let killed = scenario.kills.get(&step).copied().unwrap_or(0);
+        for (slot, worker) in workers.iter_mut().enumerate().take(killed) {
+            if worker.isolation.is_some() && worker.running.len() == 1 {
+                let ((index, offset), _) = worker.running.pop_first().unwrap();
+                leaders[index].crashed_alone.insert(offset);
+            }
+            *worker = start_worker(scenario, slot, *now_ms + scenario.restart_ms);
+        }
+    }
+
+    fn step(&mut self) {
+        self.now_ms += STEP_MS;
+        self.inject_faults();
+        let (now_ms, scenario, leaders) = (self.now_ms, &self.scenario, &mut self.leaders);
+        assert!(now_ms < END_MS, "some jobs never ended");
+        for (slot, worker) in self.workers.iter_mut().enumerate() {
+            if worker.run_jobs(leaders, now_ms) {
+                self.crashes += 1;
+                *worker = start_worker(scenario, slot, now_ms + scenario.restart_ms);
             }
             leaders.iter_mut().for_each(|leader| leader.tick(now_ms));
-            worker.loses_suspect = lost_responses.contains(&step);
-            worker.fill_handlers(&mut leaders, now_ms);
+            if now_ms < worker.starts_ms {
+                continue;
+            }
+            worker.loses_suspect = scenario.lost_responses.contains(&(now_ms / STEP_MS));
+            worker.fill_handlers(leaders, now_ms);
             let has_ready = leaders.iter().any(|leader| leader.dispatcher.is_ready());
             assert!(!(worker.has_idle_handler() && has_ready), "rule 1: a handler is idle at {now_ms}");
         }
-        let is_occupied = worker_count > 1 && workers.iter().all(|worker| worker.isolation.is_some());
-        occupied_ms = if is_occupied { occupied_ms + STEP_MS } else { 0 };
-        assert!(occupied_ms <= 1_000, "rule 1: suspects occupy all workers at {now_ms}");
-        if leaders.iter().all(|leader| leader.stored.done.count() == leader.jobs.len() as u64) {
-            return;
+        let is_occupied =
+            self.workers.len() > 1 && self.workers.iter().all(|worker| worker.isolation.is_some());
+        self.occupied_ms = if is_occupied { self.occupied_ms + STEP_MS } else { 0 };
+        assert!(self.occupied_ms <= 1_000, "rule 1: suspects occupy all workers at {now_ms}");
+    }
+
+    fn unfinished(&self) -> u64 {
+        self.leaders.iter().map(|leader| leader.jobs.len() as u64 - leader.stored.done.count()).sum()
+    }
+
+    fn run_until_unfinished(&mut self, count: u64) {
+        while self.unfinished() > count {
+            self.step();
         }
     }
-    panic!("some jobs never ended");
+
+    /// The deliverable jobs that wait beside an idle handler, by leader and offset, unless they were killed alone.
+    fn delayed_jobs(&self) -> Vec<(usize, u64)> {
+        let is_idle =
+            |worker: &ModelWorker| worker.starts_ms <= self.now_ms && worker.running.len() < worker.handlers;
+        if !self.workers.iter().any(is_idle) {
+            return Vec::new();
+        }
+        let mut delayed = Vec::new();
+        for (index, leader) in self.leaders.iter().enumerate() {
+            let suspects = leader.dispatcher.jobs_from(0).filter(|job| job.state == JobState::Suspect);
+            let ready = (0..leader.jobs.len() as u64)
+                .filter(|offset| matches!(leader.dispatcher.record_status(*offset), Some((_, "ready", _))));
+            let waiting = suspects.map(|job| job.offset).chain(ready);
+            delayed.extend(
+                waiting.filter(|offset| !leader.crashed_alone.contains(offset)).map(|offset| (index, offset)),
+            );
+        }
+        delayed
+    }
+
+    /// Runs all jobs, and returns the longest time for which one of them was delayed without interruption.
+    fn measure_delay_ms(&mut self) -> i64 {
+        let (mut since, mut max_ms) = (BTreeMap::new(), 0);
+        while self.unfinished() > 0 {
+            self.step();
+            let delayed = self.delayed_jobs().into_iter();
+            since = delayed.map(|job| (job, since.get(&job).copied().unwrap_or(self.now_ms))).collect();
+            max_ms = since.values().map(|since_ms| self.now_ms - since_ms).fold(max_ms, i64::max);
+        }
+        max_ms
+    }
+}
+
+/// Each start has a new ID.
+fn start_worker(scenario: &ModelScenario, slot: usize, starts_ms: i64) -> ModelWorker {
+    let id = format!("{}-{slot}-{starts_ms}", starts_ms % 7).into();
+    ModelWorker { id, handlers: scenario.handlers, starts_ms, ..ModelWorker::default() }
+}
+
+fn unkeyed(max_attempts: u32) -> DeliveryPolicy {
+    DeliveryPolicy { keyed: false, max_attempts }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(64))]
+
+    #[test]
+    fn only_guilty_jobs_become_dead_letters_while_the_others_run(
+        jobs in prop::collection::vec(prop::collection::vec(job(), 0..20), 4),
+        (keyed, max_attempts, worker_count) in (any::<bool>(), 1..5_u32, 1..5_usize),
+        restart_ms in prop_oneof![3 => Just(0), 3 => 0..10_000_i64, 1 => 0..70_000_i64],
+        leader_changes in prop::collection::btree_map(0..800_i64, (0..4_usize, any::<bool>()), 0..6),
+        lost_responses in prop::collection::btree_set(0..800_i64, 0..80),
+        kills in prop::collection::btree_map(0..800_i64, 1..5_usize, 0..4),
+    ) {
+        let scenario = ModelScenario { worker_count, handlers: 4, restart_ms, leader_changes, lost_responses, kills };
+        ModelCluster::new(jobs, DeliveryPolicy { keyed, max_attempts }, scenario).run_until_unfinished(0);
+    }
+
+    #[test]
+    fn killed_deployments_delay_a_job_by_about_a_minute(
+        jobs in prop::collection::vec(prop::collection::vec((0..100_000_i64).prop_map(healthy), 0..8), 4),
+        (max_attempts, worker_count, restart_ms) in (0..5_u32, 1..4_usize, 0..10_000_i64),
+        kills in prop::collection::btree_map(0..200_i64, 1..4_usize, 1..5),
+    ) {
+        let scenario = ModelScenario { worker_count, handlers: 10, restart_ms, kills, ..ModelScenario::default() };
+        let delay_ms = ModelCluster::new(jobs, unkeyed(max_attempts), scenario).measure_delay_ms();
+        prop_assert!(delay_ms <= MAX_DELAY_MS, "{delay_ms}");
+    }
+}
+
+#[test]
+fn the_delay_after_kills_does_not_depend_on_the_number_of_jobs() {
+    for (count, duration_ms) in [(30, 20_000), (200, 20_000), (10, 600_000)] {
+        for (kills, max_delay_ms) in [([(8, 2)].into(), 0), ([(8, 2), (40, 2)].into(), 60_000)] {
+            let scenario =
+                ModelScenario { worker_count: 2, handlers: count, kills, ..ModelScenario::default() };
+            let mut cluster =
+                ModelCluster::new(vec![vec![healthy(duration_ms); count]], unkeyed(2), scenario);
+            let delay_ms = cluster.measure_delay_ms();
+            assert!(delay_ms <= max_delay_ms, "{count} jobs of {duration_ms} ms waited for {delay_ms} ms");
+        }
+    }
+}
+
+#[test]
+fn a_worker_that_restarts_slowly_runs_other_jobs_before_it_crashes_again() {
+    for (restart_ms, leader) in [(4_000, 0), (4_000, 1), (30_000, 3), (300_000, 0)] {
+        let scenario =
+            ModelScenario { worker_count: 1, handlers: 20, restart_ms, ..ModelScenario::default() };
+        let mut cluster = ModelCluster::new(vec![vec![crashing(1_000)]], unkeyed(0), scenario);
+        while cluster.crashes < 2 {
+            cluster.step();
+        }
+        let ModelLeader { jobs, dispatcher, .. } = &mut cluster.leaders[leader];
+        for _ in 0..100 {
+            let (offset, expires_ms) = (jobs.len() as u64, i64::MAX);
+            let record =
+                DispatcherInputRecord { offset, key: None, due_ms: 0, expires_ms, bytes: 1, record: None };
+            dispatcher.add_record(record, cluster.now_ms);
+            jobs.push(healthy(0));
+        }
+        cluster.run_until_unfinished(1);
+        assert_eq!(cluster.crashes, 2, "restart after {restart_ms} ms, jobs on leader {leader}");
+    }
+}
+
+#[test]
+fn crashing_jobs_are_found_among_many_jobs_and_among_long_ones() {
+    for (count, duration_ms, crashing_count, crash_ms, worker_count) in [
+        (10_000, 0, 5, 500, 3),
+        (200, 20_000, 1, 1_000, 2),
+        (20, 300_000, 1, 1_000, 1),
+        (20, 0, 1, 300_000, 1),
+    ] {
+        let mut jobs = vec![healthy(duration_ms); count];
+        let guilty: BTreeSet<_> =
+            (1..=crashing_count).map(|index| index * count / (crashing_count + 1)).collect();
+        guilty.iter().for_each(|index| jobs[*index] = crashing(crash_ms));
+        let scenario =
+            ModelScenario { worker_count, handlers: 20, restart_ms: 4_000, ..ModelScenario::default() };
+        let mut cluster = ModelCluster::new(vec![jobs], unkeyed(2), scenario);
+        cluster.run_until_unfinished(0);
+        assert_eq!(cluster.leaders[0].crashed_alone, guilty.iter().map(|index| *index as u64).collect());
+    }
 }
 
 fn status(state: WorkerState, oldest_job_ms: u64) -> WorkerStatus {
@@ -289,12 +460,13 @@ fn status(state: WorkerState, oldest_job_ms: u64) -> WorkerStatus {
 
 /// Returns a leader whose first two of three records have become suspects at time 0.
 fn leader_with_suspects() -> ModelLeader {
-    let job = ModelJob { key: 0, duration_ms: 0, failures: 0, crashes: true };
-    let mut leader = ModelLeader::new(vec![job; 3], DeliveryPolicy { keyed: false, max_attempts: 1 });
-    for record in leader.receive(&status(WorkerState::Working, 0), 2, 0).0 {
-        leader.dispatcher.extend(record.offset, record.lease, 0, 0);
+    let mut leader = ModelLeader::new(vec![crashing(0); 3], unkeyed(1));
+    for _ in 0..2 {
+        for record in leader.receive(&status(WorkerState::Working, 0), 2, 0).0 {
+            leader.dispatcher.extend(record.offset, record.lease, 0, 0);
+        }
+        leader.tick(0);
     }
-    leader.tick(0);
     leader
 }
 
@@ -303,7 +475,7 @@ fn a_suspect_is_blamed_only_if_its_worker_received_it_and_crashed_while_it_ran_a
     for (case, overdue_job_ms, is_renewed, last_report_ms, dead_letters) in [
         ("immediate crash", 0, true, None, 1),
         ("later crash", 0, true, Some(2_000), 1),
-        ("crash after the isolation", 0, true, Some(59_000), 0),
+        ("crash after the isolation", 0, true, Some(29_000), 0),
         ("lost response", 0, false, None, 0),
         ("lost response and a delayed report", 0, false, Some(100), 0),
         ("crash beside an overdue job", 5_000, true, Some(2_000), 0),
@@ -311,7 +483,7 @@ fn a_suspect_is_blamed_only_if_its_worker_received_it_and_crashed_while_it_ran_a
         let (mut dispatcher, empty) =
             (leader_with_suspects().dispatcher, status(WorkerState::Empty, overdue_job_ms));
         let (record, isolate_ms) = dispatcher.lease_suspect(&empty, 3_600_000, 0).unwrap();
-        assert_eq!(isolate_ms, 60_000);
+        assert_eq!(isolate_ms, 30_000);
         if is_renewed {
             dispatcher.extend(record.offset, record.lease, record.until_ms, 0);
         }
@@ -324,13 +496,32 @@ fn a_suspect_is_blamed_only_if_its_worker_received_it_and_crashed_while_it_ran_a
 }
 
 #[test]
-fn suspects_are_withheld_from_other_clients_until_the_busy_workers_are_gone() {
+fn suspects_are_withheld_from_other_clients_for_a_minute_after_the_last_request_of_a_worker() {
     let mut leader = leader_with_suspects();
     let record = leader.receive(&status(WorkerState::Working, 0), 1, 0).0.remove(0);
     leader.dispatcher.extend(record.offset, record.lease, 600_000, 0);
-    for now_ms in (0..=660_000).step_by(10_000) {
+    for now_ms in (0..=60_000).step_by(10_000) {
         leader.tick(now_ms);
-        assert_eq!(leader.dispatcher.is_ready(), now_ms == 660_000, "{now_ms}");
+        assert_eq!(leader.dispatcher.is_ready(), now_ms == 60_000, "{now_ms}");
+    }
+}
+
+#[test]
+fn a_suspect_that_crashed_alone_backs_off_and_never_runs_beside_a_long_job() {
+    let mut leader = leader_with_suspects();
+    leader.dispatcher.set_max_attempts(0);
+    leader.dispatcher.set_crash_backoff(Backoff { first_ms: 20_000, max_ms: 20_000 });
+    let (record, _) = leader.dispatcher.lease_suspect(&status(WorkerState::Empty, 0), LEASE_MS, 0).unwrap();
+    leader.dispatcher.extend(record.offset, record.lease, 0, 0);
+    leader.tick(0);
+    assert!((10_000..=20_000).contains(&leader.stored.retries[&0].due_ms));
+    for (now_ms, expected) in [(20_000, Some(2)), (49_000, None), (65_000, Some(1)), (END_MS, None)] {
+        leader.tick(now_ms);
+        let record = leader.receive(&status(WorkerState::Working, 600_000), 1, now_ms).0.pop();
+        assert_eq!(record.as_ref().map(|record| record.offset), expected, "{now_ms}");
+        if let Some(record) = record {
+            leader.dispatcher.acknowledge(record.offset, record.lease);
+        }
     }
 }
 

@@ -18,7 +18,15 @@ from .._broker_pool import BrokerPool
 from .._errors import logger
 from .jobs import Job
 from .options import WorkerConfig
-from .outcome import RELEASE, Handler, InvalidHandlerError, check_handler, classify_exception, classify_result
+from .outcome import (
+    RELEASE,
+    Handler,
+    InvalidHandlerError,
+    add_location,
+    check_handler,
+    classify_exception,
+    classify_result,
+)
 from .queue_worker import QueueWorker
 from .signals import stop_on_signals, was_signalled
 
@@ -147,7 +155,7 @@ def _start_next(worker: QueueWorker) -> Job | None:
 
 
 def _finish_with_exception(worker: QueueWorker, job: Job, error: BaseException) -> None:
-    outcome = classify_exception(error)
+    outcome = add_location(classify_exception(error))
     if job.is_overdue:
         pass
     elif isinstance(error, InvalidHandlerError):

@@ -3,8 +3,11 @@
 import os
 import re
 import socket
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Literal, TypeAlias
 
+from .._errors import logger
 from .jobs import QueueBuffer
 
 WorkerState: TypeAlias = Literal["working", "isolating", "empty"]
@@ -15,6 +18,32 @@ _REPORT_INTERVAL = 1.0
 def create_worker_id() -> str:
     host = re.sub(r"[^A-Za-z0-9._-]", "_", socket.gethostname())[:64]
     return f"{host}-{os.getpid()}-{os.urandom(4).hex()}"
+
+
+class WorkerCounter:
+    """Warns once if workers share a process, because neither can then run a job alone."""
+
+    def __init__(self) -> None:
+        self._process_ids: list[int] = []
+        """One per worker. A forked child inherits the entries, but not the workers."""
+        self._has_warned = False
+
+    @contextmanager
+    def running(self) -> Iterator[None]:
+        """Count a worker. Only the I/O thread calls this."""
+        process_id = os.getpid()
+        if process_id in self._process_ids and not self._has_warned:
+            self._has_warned = True
+            logger.warning(
+                "another queue worker runs in this process, so a job can be dead-lettered for "
+                "a crash that the other worker caused; use one worker with several queues, "
+                "or one process per worker"
+            )
+        self._process_ids.append(process_id)
+        try:
+            yield
+        finally:
+            self._process_ids.remove(process_id)
 
 
 class CrashIsolation:

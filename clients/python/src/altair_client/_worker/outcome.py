@@ -2,8 +2,9 @@
 
 import inspect
 from collections.abc import Callable
-from dataclasses import dataclass
-from traceback import format_exception_only
+from dataclasses import dataclass, replace
+from pathlib import Path
+from traceback import format_exception_only, walk_tb
 from typing import Literal, TypeAlias
 
 from .._errors import Reject, Retry
@@ -12,6 +13,7 @@ from .._message import QueueMessage
 Handler: TypeAlias = Callable[[QueueMessage], object]
 
 _MAX_REASON_CHARS = 1000
+_MAX_FRAMES = 5
 # Too long for a retry, but still a valid duration. An invalid one would fail the whole settle request.
 _MAX_DELAY = 365 * 86400
 
@@ -69,6 +71,21 @@ def classify_exception(error: BaseException) -> Outcome:
         return Outcome("rejected", reason=_format_reason(str(error)))
     reason = _format_reason("".join(format_exception_only(error)).strip())
     return Outcome("failed", reason=reason, error=error)
+
+
+def add_location(outcome: Outcome) -> Outcome:
+    """Append the innermost frames of a failure to its reason, which is shortened if they would not fit."""
+    if outcome.error is None or outcome.reason is None:
+        return outcome
+    # The first frame is the worker's call of the handler.
+    frames = list(walk_tb(outcome.error.__traceback__))[1:][-_MAX_FRAMES:]
+    location = "".join(
+        f"\n  at {frame.f_code.co_name} ({Path(frame.f_code.co_filename).name}:{line})"
+        for frame, line in reversed(frames)
+    )[: _MAX_REASON_CHARS // 2]
+    return replace(
+        outcome, reason=_format_reason(outcome.reason[: _MAX_REASON_CHARS - len(location)] + location)
+    )
 
 
 def _format_reason(text: str) -> str:

@@ -11,6 +11,7 @@ from .._broker_pool import BrokerPool
 from .._encoding import describe_duration
 from .._errors import logger
 from .._retries import FailoverPolicy
+from .isolation import WorkerCounter
 from .jobs import Job, QueueBuffer
 from .options import WorkerConfig
 from .outcome import Outcome
@@ -24,6 +25,8 @@ _HUNG_HANDLERS_TIMEOUT = 30.0
 _FIRST_STOP_LOG_DELAY = 0.5
 _STOP_LOG_INTERVAL = 30.0
 _MAX_LOGGED_JOBS = 20
+
+_workers = WorkerCounter()
 
 
 class QueueWorker:
@@ -70,6 +73,10 @@ class QueueWorker:
 
     async def run(self) -> None:
         """Return after a stop, once the handlers have finished and their outcomes are sent."""
+        with _workers.running():
+            await self._run()
+
+    async def _run(self) -> None:
         try:
             self._spawn(self._tick())
             receiving = [self._spawn(self._receive(queue)) for queue in self._queues]
