@@ -38,7 +38,9 @@ impl DeliveryRate {
             (Ok(count), Some(&(_, period_s))) => {
                 Ok(NonZeroU32::new(count).map(|count| Self { count, period_s }))
             }
-            _ => Err("a rate is a whole number per second, minute or hour, such as 10, 100/m or 500/h".into()),
+            _ => {
+                Err("a rate is a whole number per second, minute or hour, such as 10, 100/m or 500/h".into())
+            }
         }
     }
 
@@ -70,8 +72,12 @@ mod tests {
 
     #[test]
     fn rates_are_parsed_or_rejected() {
-        let interval_ms = |text| DeliveryRate::parse(text).map(|rate| rate.map(|rate| rate.interval().as_millis()));
-        assert_eq!(["10", "100/min", " 2 / h"].map(interval_ms), [100, 600, 1_800_000].map(|ms| Ok(Some(ms))));
+        let interval_ms =
+            |text| DeliveryRate::parse(text).map(|rate| rate.map(|rate| rate.interval().as_millis()));
+        assert_eq!(
+            ["10", "100/min", " 2 / h"].map(interval_ms),
+            [100, 600, 1_800_000].map(|ms| Ok(Some(ms)))
+        );
         for text in ["", "none", "0", "0/m"] {
             assert_eq!(interval_ms(text), Ok(None), "{text}");
         }

@@ -143,6 +143,10 @@ pub use queues::{
     SetAckProgressRequest, SettleRequest, Settlement, SigningSecret, UnfinishedRecords, WebhookAttempt,
     WebhookConnectionOptions, WebhookHealthReport, WebhookPusher,
 };
+pub use queues::{
+    CancelJobsRequest, JobActionResponse, JobOutcome, RateLimiter, RecordIdentity, RedriveOrDropResponse,
+    RetryJobsRequest,
+};
 pub use queues::{CronDescription, CronPage, ListQueueJobsRequest, QueueJob, QueueJobPage, TriggeredRecord};
 pub use records::RecordsLayer;
 pub use records::epoch_end::{EpochEndOffsetQuery, PositionEpoch};

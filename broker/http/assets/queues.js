@@ -49,7 +49,7 @@ export function queueListPage(page) {
     intervalMs: LIST_POLL_INTERVAL_MS,
     load: async (query, signal) => {
       const [response, diagnoses] = await Promise.all([
-        fetchWorkerQueues(query, signal),
+        apiGet(["queues"], { ...query, workers_only: true }, signal),
         fetchDiagnoses("queue", signal),
       ]);
       return { ...response, diagnoses };
@@ -66,26 +66,6 @@ export function queueListPage(page) {
         commandBlock(cliCommand("queue create", "billing", ["--topic", "orders"])),
       ),
   });
-}
-
-/**
- * Fetches a page of queues without subscriptions. The API lists both, so that can take several requests.
- * @param {import("./list-page.js").ListQuery} query
- * @param {AbortSignal} signal
- */
-async function fetchWorkerQueues(query, signal) {
-  /** @type {Queue[]} */
-  const queues = [];
-  let next = query.after;
-  do {
-    /** @type {{ queues: Queue[], next: string | null }} */
-    const response = await apiGet(["queues"], { ...query, after: next }, signal);
-    queues.push(...response.queues.filter(({ endpoint }) => !endpoint));
-    next = response.next;
-  } while (next && queues.length < query.limit);
-  // The cursor is the name of the last queue on a page.
-  if (queues.length > query.limit) next = queues[query.limit - 1]?.name ?? null;
-  return { queues: queues.slice(0, query.limit), next };
 }
 
 /**

@@ -13,8 +13,8 @@ import { ApiError, apiGet, apiRequest, apiUrl } from "./api.js";
 
 /** The most dead letters that the API lists, or selects by ID, in one request. */
 const MAX_DEAD_LETTERS = 10_000;
-/** The queue was deleted or cannot receive the records, or an upgrade is not finalized. */
-const REJECTION_STATUSES = [400, 404, 409, 501];
+/** The queue was deleted or cannot receive the records, the user may not alter it, or an upgrade is not finalized. */
+const REJECTION_STATUSES = [400, 403, 404, 409, 501];
 
 /**
  * @param {string} topic the dead-letter topic

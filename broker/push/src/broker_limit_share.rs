@@ -1,4 +1,4 @@
-//! This broker's share of a queue's rate and concurrency limits.
+//! This broker's share of a queue's concurrency limit.
 
 use std::time::Duration;
 
@@ -9,46 +9,28 @@ use wire::ids::BrokerId;
 /// Timeout for the metadata lookup, which is served from memory.
 const METADATA_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The limits for one broker's requests to an endpoint, chosen so that all brokers together stay within the
-/// queue's limits. A broker's share is proportional to the number of the queue's partitions that it leads.
-/// Each broker may have at least one request in flight, even if the total then exceeds a very low limit.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct BrokerShareOfPushLimits {
-    /// Interval between requests. Zero means unlimited.
-    pub(crate) interval: Duration,
-    /// Maximum number of concurrent requests. `None` means unlimited.
-    pub(crate) in_flight: Option<usize>,
-}
-
-impl BrokerShareOfPushLimits {
-    /// Computes the quota of the broker `broker_id`.
-    pub(crate) fn compute(api: &Api, broker_id: BrokerId, queue: &QueueDefinition) -> Self {
-        let limits = queue.settings.push.as_ref().map(|push| (push.rate, push.terms.max_in_flight));
-        let (rate, in_flight) = limits.unwrap_or_default();
-        if (rate, in_flight) == (0, 0) {
-            return Self::default();
-        }
-        let topics = &queue.settings.topics;
-        // Matching patterns requires the metadata of all topics, which an empty list requests.
-        let topic_names: Vec<String> =
-            if topics.patterns.is_empty() { topics.topics.iter().cloned().collect() } else { Vec::new() };
-        let context = RequestContext::internal("push", Instant::now() + METADATA_TIMEOUT);
-        let metadata = api.records.metadata(&context, &topic_names);
-        let subscribed =
-            metadata.iter().flat_map(|metadata| &metadata.topics).filter(|topic| topics.covers(&topic.name));
-        let partitions =
-            subscribed.filter_map(|topic| topic.result.as_ref().ok()).flat_map(|topic| &topic.partitions);
-        let mut counts = QueuePartitionLeaderCounts::default();
-        for partition in partitions {
-            counts.total += 1;
-            counts.local += u32::from(partition.leader == Some(broker_id));
-            counts.on_lower_ids += u32::from(partition.leader.is_some_and(|leader| leader < broker_id));
-        }
-        Self {
-            interval: if rate == 0 { Duration::ZERO } else { counts.interval(rate) },
-            in_flight: (in_flight > 0).then(|| counts.in_flight_share(in_flight)),
-        }
+/// The limit on one broker's concurrent requests to an endpoint, in proportion to the number of the queue's
+/// partitions that it leads. `None` means unlimited.
+pub(crate) fn max_in_flight_share(api: &Api, broker_id: BrokerId, queue: &QueueDefinition) -> Option<usize> {
+    let limit =
+        queue.settings.push.as_ref().map(|push| push.terms.max_in_flight).filter(|limit| *limit > 0)?;
+    let topics = &queue.settings.topics;
+    // Matching patterns requires the metadata of all topics, which an empty list requests.
+    let topic_names: Vec<String> =
+        if topics.patterns.is_empty() { topics.topics.iter().cloned().collect() } else { Vec::new() };
+    let context = RequestContext::internal("push", Instant::now() + METADATA_TIMEOUT);
+    let metadata = api.records.metadata(&context, &topic_names);
+    let subscribed =
+        metadata.iter().flat_map(|metadata| &metadata.topics).filter(|topic| topics.covers(&topic.name));
+    let partitions =
+        subscribed.filter_map(|topic| topic.result.as_ref().ok()).flat_map(|topic| &topic.partitions);
+    let mut counts = QueuePartitionLeaderCounts::default();
+    for partition in partitions {
+        counts.total += 1;
+        counts.local += u32::from(partition.leader == Some(broker_id));
+        counts.on_lower_ids += u32::from(partition.leader.is_some_and(|leader| leader < broker_id));
     }
+    Some(counts.in_flight_share(limit))
 }
 
 /// Counts of a queue's partitions by leader.
@@ -61,10 +43,6 @@ struct QueuePartitionLeaderCounts {
 }
 
 impl QueuePartitionLeaderCounts {
-    fn interval(self, rate: u32) -> Duration {
-        Duration::from_secs(1) * self.total.max(1) / rate.saturating_mul(self.local.max(1))
-    }
-
     /// Returns this broker's share of a concurrency limit. The shares of all brokers add up to `limit`,
     /// except that each broker gets at least one.
     fn in_flight_share(self, limit: u32) -> usize {
@@ -84,14 +62,6 @@ mod tests {
         QueuePartitionLeaderCounts { total: 12, local: 3, on_lower_ids: 1 },
         QueuePartitionLeaderCounts { total: 12, local: 8, on_lower_ids: 4 },
     ];
-
-    #[test]
-    fn rate_is_split_in_proportion_to_led_partitions() {
-        let per_second = |interval: Duration| 1.0 / interval.as_secs_f64();
-        let shares = BROKERS.map(|counts| per_second(counts.interval(50)));
-        assert!((shares.iter().sum::<f64>() - 50.0).abs() < 0.01, "{shares:?}");
-        assert_eq!(QueuePartitionLeaderCounts::default().interval(1), Duration::from_secs(1));
-    }
 
     #[test]
     fn in_flight_limit_is_split_with_at_least_one_per_broker() {

@@ -5,8 +5,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use api::{
-    Api, DecodedRecord, LeasedRecord, QueueDefinition, RequestedSettlement, Settlement, SpanAttributes,
-    SpanOperation, WebhookAttempt, trace_from_headers,
+    Api, DecodedRecord, LeasedRecord, QueueDefinition, RateLimiter, RequestedSettlement, Settlement,
+    SpanAttributes, SpanOperation, WebhookAttempt, trace_from_headers,
 };
 use engine::runtime::{Random, TaskScope, memory_limit};
 use tokio::sync::Semaphore;
@@ -15,16 +15,18 @@ use wire::api_error::ApiError;
 use wire::ids::BrokerId;
 
 use super::classify_response::DeliveryResult;
+use super::delivery_log::DeliveryLog;
 use super::destination::Destination;
 use super::egress_connector::EgressConnector;
 use super::endpoint_health::{CompletedWebhookRequest, EndpointHealthAndLimits};
 use super::metrics::PushMetrics;
-use super::rate_limiter::RateLimiter;
 
 /// Maximum bytes of records in flight to all endpoints. Capped at one sixteenth of the memory limit.
 const MAX_IN_FLIGHT_BYTES: usize = 256 << 20;
 /// One endpoint may use at most this fraction (1/16) of the in-flight byte limit.
 const ENDPOINT_SHARE_DIVISOR: usize = 16;
+/// Maximum number of endpoint probes per second. With more endpoints, each one is probed less often.
+const MAX_PROBES_PER_SECOND: u32 = 50;
 
 /// State shared by all push workers of a broker.
 pub(crate) struct SharedPushWorkerState {
@@ -39,17 +41,22 @@ pub(crate) struct SharedPushWorkerState {
     pub(crate) request_permits: Arc<Semaphore>,
     /// Limits the rate of probes across all endpoints.
     pub(crate) probe_limiter: Mutex<RateLimiter>,
+    /// Limits the buffered entries of all delivery logs.
+    pub(crate) log_capacity: Arc<Semaphore>,
 }
 
 impl SharedPushWorkerState {
     /// Takes a token from the probe rate limiter. Returns `false` if none is available.
     pub(crate) fn try_acquire_probe(&self, now: Instant) -> bool {
         let mut probe_limiter = self.probe_limiter.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_allowed = probe_limiter.available(now).is_ok();
-        if is_allowed {
-            probe_limiter.consume(1, now);
-        }
-        is_allowed
+        probe_limiter.try_acquire(Duration::from_secs(1) / MAX_PROBES_PER_SECOND, now)
+    }
+
+    /// Starts the queue's delivery log, if it has a log topic.
+    pub(crate) fn start_log(&self, queue: &QueueDefinition) -> Option<DeliveryLog> {
+        let names = (queue.name.0.clone(), queue.settings.log_topic.clone()?);
+        let (capacity, dropped) = (self.log_capacity.clone(), self.metrics.log_dropped.clone());
+        Some(DeliveryLog::start(self.api.clone(), &self.tasks, names, capacity, dropped))
     }
 }
 
@@ -104,6 +111,7 @@ pub(crate) struct PushDeliverer {
     pub(crate) queue: Arc<QueueDefinition>,
     pub(crate) endpoint: Arc<EndpointHealthAndLimits>,
     pub(crate) destination: Destination,
+    pub(crate) log: Option<DeliveryLog>,
 }
 
 impl PushDeliverer {
@@ -147,6 +155,9 @@ impl PushDeliverer {
             );
         }
         context.metrics.record_attempt(result.metric_label());
+        if let Some(log) = &self.log {
+            log.append(&records, &attempt, result == DeliveryResult::Delivered);
+        }
         let completed = CompletedWebhookRequest {
             attempt,
             result: result.clone(),

@@ -8,12 +8,10 @@ use std::time::Duration;
 use api::{WebhookAttempt, WebhookHealthReport};
 use tokio::time::Instant;
 
-use super::broker_limit_share::BrokerShareOfPushLimits;
 use super::circuit_breaker::{CircuitBreaker, ENDPOINT_BACKOFF};
 use super::classify_response::DeliveryResult;
 use super::congestion_window::CongestionWindow;
 use super::fault_code::STATUS_PREFIX;
-use super::rate_limiter::RateLimiter;
 
 /// Number of recent attempts kept for status reports. Each uses up to about 2 KiB.
 const MAX_RECENT_ATTEMPTS: usize = 10;
@@ -23,7 +21,7 @@ pub(crate) const GONE_BACKOFF: Duration = Duration::from_secs(10);
 /// Number of consecutive failed probes after which an endpoint is considered unreachable.
 const UNREACHABLE_THRESHOLD: u32 = 2;
 
-/// This broker's view of one endpoint: congestion window, circuit breaker, rate limit and recent attempts.
+/// This broker's view of one endpoint: congestion window, circuit breaker and recent attempts.
 #[derive(Debug, Default)]
 pub(crate) struct EndpointHealthAndLimits(Mutex<EndpointHealthState>);
 
@@ -31,7 +29,6 @@ pub(crate) struct EndpointHealthAndLimits(Mutex<EndpointHealthState>);
 struct EndpointHealthState {
     window: CongestionWindow,
     circuit: CircuitBreaker,
-    rate: RateLimiter,
     /// This broker's share of the queue's limit on concurrent requests.
     max_in_flight: Option<usize>,
     probe_failures: ProbeFailures,
@@ -97,10 +94,9 @@ impl EndpointHealthAndLimits {
             Some(at) if state.in_flight == 0 && at > now => return SendDecision::WaitUntil(at),
             _ => state.window(),
         };
-        match (window.saturating_sub(state.in_flight), state.rate.available(now)) {
-            (0, _) => SendDecision::WaitForResponse,
-            (_, Err(at)) => SendDecision::WaitUntil(at),
-            (free, Ok(ready)) => SendDecision::Now(free.min(ready)),
+        match window.saturating_sub(state.in_flight) {
+            0 => SendDecision::WaitForResponse,
+            free => SendDecision::Now(free),
         }
     }
 
@@ -110,11 +106,9 @@ impl EndpointHealthAndLimits {
         state.not_before.max(state.circuit.probe_at()).filter(|at| *at > now)
     }
 
-    /// Applies this broker's share of the queue's rate and concurrency limits.
-    pub(crate) fn set_quota(&self, quota: BrokerShareOfPushLimits) {
-        let mut state = self.state();
-        state.rate.set_interval(quota.interval);
-        state.max_in_flight = quota.in_flight;
+    /// Applies this broker's share of the queue's concurrency limit.
+    pub(crate) fn set_max_in_flight(&self, limit: Option<usize>) {
+        self.state().max_in_flight = limit;
     }
 
     /// Records the result of a connection probe. `fault` is its error code, or empty on success. `now_ms` is
@@ -139,10 +133,8 @@ impl EndpointHealthAndLimits {
     }
 
     /// Records the start of a request.
-    pub(crate) fn start_request(&self, now: Instant) {
-        let mut state = self.state();
-        state.in_flight += 1;
-        state.rate.consume(1, now);
+    pub(crate) fn start_request(&self) {
+        self.state().in_flight += 1;
     }
 
     /// Records the completion of a request. Returns whether the circuit was open before and after it.
@@ -282,7 +274,7 @@ mod tests {
         let (endpoint, mut now) = (EndpointHealthAndLimits::default(), Instant::now());
         assert_eq!(endpoint.send_decision(now), SendDecision::Now(4));
         for id in 0..5 {
-            endpoint.start_request(now);
+            endpoint.start_request();
             let (_, is_open) = finish(&endpoint, id, DeliveryResult::Failed("refused".into()), now);
             assert_eq!(is_open, id == 4);
         }
@@ -294,7 +286,7 @@ mod tests {
         assert_eq!((report.open_since_ms, report.last_fault.as_str()), (Some(4), "refused"));
         now = probe_at;
         assert_eq!((endpoint.send_decision(now), endpoint.blocked_until(now)), (SendDecision::Now(1), None));
-        endpoint.start_request(now);
+        endpoint.start_request();
         assert_eq!(endpoint.send_decision(now), SendDecision::WaitForResponse, "one probe at a time");
         assert_eq!(finish(&endpoint, 9, DeliveryResult::Delivered, now), (true, false));
         assert!(matches!(endpoint.send_decision(now), SendDecision::Now(_)));
@@ -321,7 +313,7 @@ mod tests {
         assert_eq!((report.unreachable_since_ms, report.last_fault.as_str()), (Some(7), "timeout"));
         assert_eq!((report.failed, report.attempts.len()), (0, 0), "probes do not count as attempts");
         assert_eq!(endpoint.send_decision(now), SendDecision::Now(1));
-        endpoint.start_request(now);
+        endpoint.start_request();
         assert_eq!(endpoint.send_decision(now), SendDecision::WaitForResponse);
         let attempt = WebhookAttempt { status: 500, ..WebhookAttempt::default() };
         let completed = CompletedWebhookRequest {
@@ -343,7 +335,7 @@ mod tests {
         for (fault, expected) in [("refused", Some(SendDecision::Now(1))), ("status_500", None)] {
             let (endpoint, now) = (EndpointHealthAndLimits::default(), Instant::now());
             for id in 0..5 {
-                endpoint.start_request(now);
+                endpoint.start_request();
                 finish(&endpoint, id, DeliveryResult::Failed(fault.into()), now);
             }
             let before = endpoint.send_decision(now);
@@ -357,8 +349,7 @@ mod tests {
     #[test]
     fn quota_limits_concurrent_requests() {
         let (endpoint, now) = (EndpointHealthAndLimits::default(), Instant::now());
-        endpoint
-            .set_quota(BrokerShareOfPushLimits { in_flight: Some(2), ..BrokerShareOfPushLimits::default() });
+        endpoint.set_max_in_flight(Some(2));
         assert_eq!((endpoint.send_decision(now), endpoint.report(now).window), (SendDecision::Now(2), 2));
     }
 
@@ -366,7 +357,7 @@ mod tests {
     fn retry_after_delay_is_honored() {
         let (endpoint, now) = (EndpointHealthAndLimits::default(), Instant::now());
         let wait = Duration::from_secs(120);
-        endpoint.start_request(now);
+        endpoint.start_request();
         finish(&endpoint, 1, DeliveryResult::RetryLater(Some(wait)), now);
         assert_eq!(endpoint.send_decision(now + wait / 2), SendDecision::WaitUntil(now + wait));
         let reported = [now, now + wait / 2, now + 2 * wait].map(|at| endpoint.report(at).pause_ms);
@@ -385,7 +376,7 @@ mod tests {
         let mut backoffs = Vec::new();
         for _ in 0..7 {
             for id in 0..4 {
-                endpoint.start_request(now);
+                endpoint.start_request();
                 assert_eq!(
                     finish(&endpoint, id, DeliveryResult::RetryLater(None), now),
                     (false, false),
@@ -406,7 +397,7 @@ mod tests {
     fn rejected_records_do_not_shrink_window() {
         let (endpoint, now) = (EndpointHealthAndLimits::default(), Instant::now());
         for id in 0..50 {
-            endpoint.start_request(now);
+            endpoint.start_request();
             finish(&endpoint, id % 10, DeliveryResult::Rejected("422".into()), now);
         }
         assert_eq!(endpoint.send_decision(now), SendDecision::Now(4));
@@ -417,7 +408,7 @@ mod tests {
     fn invalid_records_never_open_the_circuit() {
         let (endpoint, now) = (EndpointHealthAndLimits::default(), Instant::now());
         for id in 0..100 {
-            endpoint.start_request(now);
+            endpoint.start_request();
             assert_eq!(finish(&endpoint, id, DeliveryResult::Invalid("no key".into()), now), (false, false));
         }
         assert_eq!((endpoint.send_decision(now), endpoint.report(now).failed), (SendDecision::Now(4), 100));

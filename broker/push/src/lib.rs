@@ -6,7 +6,7 @@
 //!
 //! ```text
 //! api ─ queues ─► supervise ─► PushWorker (one per queue; leases and settles records)
-//!                                └► Delivery (EndpointTracker: congestion window, circuit breaker, rate limit)
+//!                                └► Delivery (EndpointTracker: congestion window, circuit breaker)
 //!                                     └► Destination ─► api ─► topic
 //!                                          └► WebhookSender (RequestBuilder: body, headers, signature)
 //!                                               └► ConnectionPool ─► Egress (DNS, allow list, TLS) ─► endpoint
@@ -25,13 +25,13 @@ mod config;
 mod congestion_window;
 mod connection_pool;
 mod delivery;
+mod delivery_log;
 mod destination;
 mod early_response_stream;
 mod egress_connector;
 mod endpoint_health;
 mod fault_code;
 mod metrics;
-mod rate_limiter;
 mod request_builder;
 mod retry_after;
 mod sender;
@@ -59,12 +59,8 @@ pub use retry_after::parse_retry_after;
 use allow_list::AllowList;
 use delivery::{InFlightBytes, SharedPushWorkerState};
 use egress_connector::EgressConnector;
-use rate_limiter::RateLimiter;
 use supervisor::{EndpointRegistry, supervise};
 use tls::TlsClient;
-
-/// Maximum number of endpoint probes per second. With more endpoints, each one is probed less often.
-const MAX_PROBES_PER_SECOND: u32 = 50;
 
 /// The dependencies of the push service.
 pub struct PushDependencies {
@@ -116,9 +112,8 @@ impl PushService {
                 0 => FileDescriptorBudget::current().webhook_connections(),
                 limit => usize::try_from(limit).unwrap_or(usize::MAX).min(Semaphore::MAX_PERMITS),
             })),
-            probe_limiter: Mutex::new(RateLimiter::with_interval(
-                Duration::from_secs(1) / MAX_PROBES_PER_SECOND,
-            )),
+            probe_limiter: Mutex::default(),
+            log_capacity: Arc::new(Semaphore::new(delivery_log::MAX_BROKER_ENTRIES)),
         };
         tasks.spawn("push queues", supervise(endpoints, Arc::new(context)));
         Self(tasks)

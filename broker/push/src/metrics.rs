@@ -21,6 +21,7 @@ pub struct PushMetrics {
     attempts: Family<DeliveryResultLabel, Counter>,
     pub(crate) in_flight: Gauge,
     pub(crate) circuits_open: Gauge,
+    pub(crate) log_dropped: Counter,
 }
 
 impl PushMetrics {
@@ -41,6 +42,11 @@ impl PushMetrics {
             "altair_push_circuits_open",
             "Webhook endpoints whose circuit breaker is open",
             metrics.circuits_open.clone(),
+        );
+        registry.register(
+            "altair_webhook_log_dropped",
+            "Webhook attempts that could not be written to their log topic",
+            metrics.log_dropped.clone(),
         );
         metrics
     }

@@ -2,7 +2,7 @@
 //!
 //! | Header | Content |
 //! |---|---|
-//! | `webhook-id` | the same for every attempt, even after a failover; receivers use it to detect duplicates |
+//! | `webhook-id` | the same for every attempt, even after a failover or a redelivery; receivers use it to detect duplicates |
 //! | `webhook-timestamp` | time of this attempt, in Unix seconds |
 //! | `webhook-signature` | `v1,` followed by a base64 signature; two signatures during secret rotation |
 //! | `altair-queue` | name of the queue |
@@ -23,8 +23,8 @@
 use std::fmt::Write as _;
 
 use api::{
-    DecodedRecord, LeasedRecord, PushSettings, QueueDefinition, QueueId, TRACEPARENT, TRACESTATE,
-    VALUE_SCHEMA_HEADER, trace_from_headers,
+    DecodedRecord, LeasedRecord, PushSettings, QueueDefinition, QueueId, RecordIdentity, TRACEPARENT,
+    TRACESTATE, VALUE_SCHEMA_HEADER, trace_from_headers,
 };
 use aws_lc_rs::digest;
 use bytes::Bytes;
@@ -179,8 +179,10 @@ impl RequestBuilder {
     /// distinguishes it from a record at the same offset in an earlier topic of the same name. The signature
     /// format forbids `.` in IDs, so it is replaced by `~`, which topic names cannot contain.
     fn record_id(&self, LeasedRecord { topic, partition, record, .. }: &LeasedRecord) -> String {
-        let (queue, topic, offset) = (self.queue.0.simple(), topic.replace('.', "~"), record.offset.0);
-        format!("{queue}-{topic}-{}-{offset}-{:x}", partition.0, record.timestamp_ms)
+        let RecordIdentity { topic_partition: tp, offset, timestamp_ms } =
+            RecordIdentity::new(topic, *partition, record);
+        let (queue, topic) = (self.queue.0.simple(), tp.topic.replace('.', "~"));
+        format!("{queue}-{topic}-{}-{offset}-{timestamp_ms:x}", tp.partition)
     }
 
     /// Returns the ID of a batch, which is the same for the same records in the same order.

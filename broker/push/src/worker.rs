@@ -24,7 +24,7 @@ use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::time::{Instant, sleep_until};
 use wire::api_error::ApiError;
 
-use super::broker_limit_share::BrokerShareOfPushLimits;
+use super::broker_limit_share::max_in_flight_share;
 use super::delivery::{PushDeliverer, SharedPushWorkerState, estimated_size};
 use super::destination::Destination;
 use super::endpoint_health::{EndpointHealthAndLimits, SendDecision};
@@ -46,7 +46,7 @@ const MAX_PENDING_SETTLEMENTS: usize = 10_000;
 const SETTLE_BATCH_THRESHOLD: usize = 64;
 /// Timeout of a settle request. A leader failover takes less than a second.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Interval at which this broker's share of the queue's limits is recomputed.
+/// Interval at which this broker's share of the queue's concurrency limit is recomputed.
 const QUOTA_REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Delivers the records of one push queue.
@@ -266,7 +266,7 @@ impl PushWorker {
     fn refresh_quota(&mut self, now: Instant) {
         if self.quota_valid_until.is_none_or(|until| until <= now) {
             self.quota_valid_until = Some(now + QUOTA_REFRESH_INTERVAL);
-            self.endpoint.set_quota(BrokerShareOfPushLimits::compute(
+            self.endpoint.set_max_in_flight(max_in_flight_share(
                 &self.context.api,
                 self.context.broker_id,
                 &self.queue,
@@ -304,7 +304,7 @@ impl PushWorker {
         }
         let bytes = records.iter().map(estimated_size).sum();
         self.context.metrics.in_flight.inc();
-        self.endpoint.start_request(now);
+        self.endpoint.start_request();
         let delivering = delivery.clone().deliver(records);
         let sending = async move {
             let settlements = delivering.await;
@@ -392,7 +392,13 @@ impl PushWorker {
     fn new_delivery(&self) -> Option<Arc<PushDeliverer>> {
         let (context, queue, endpoint) = (self.context.clone(), self.queue.clone(), self.endpoint.clone());
         match Destination::from_queue(&queue, &context.egress, &context.tasks) {
-            Ok(destination) => Some(Arc::new(PushDeliverer { context, queue, endpoint, destination })),
+            Ok(destination) => Some(Arc::new(PushDeliverer {
+                log: context.start_log(&queue),
+                context,
+                queue,
+                endpoint,
+                destination,
+            })),
             Err(error) => {
                 let time_ms = context.api.access.now_ms();
                 endpoint.record_attempt(WebhookAttempt { time_ms, error, ..WebhookAttempt::default() });

@@ -89,7 +89,7 @@ async fn subscription_can_be_created_tested_described_and_deleted() {
     let (stdout, stderr) =
         (String::from_utf8_lossy(&created.stdout), String::from_utf8_lossy(&created.stderr));
     assert!(created.status.success() && stdout.contains("signing secret whsec_"), "{stdout}{stderr}");
-    assert!(stderr.contains("Queues/CreateQueue") && !stderr.contains("planted"), "{stderr}");
+    assert!(stderr.contains("Queues/PutQueue") && !stderr.contains("planted"), "{stderr}");
 
     let tested = run_json(&broker, "sub test billing").await;
     assert_eq!((&tested["status"], &tested["answer"]), (&json!(200), &json!(RESPONSE_BODY)));

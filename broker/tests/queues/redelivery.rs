@@ -158,8 +158,8 @@ async fn headers_from_a_producer_neither_hide_a_record_nor_forge_an_id() {
         let records = read_topic(address, "t", 2).await;
         let forged = json!([
             {"key": "altair-redelivery-queue", "value": "acme"},
-            {"key": "altair-redelivery-origin", "value": "t/0@0"},
-            {"key": "altair-redelivery-timestamp", "value": records[0]["timestamp_ms"].to_string()},
+            {"key": "Altair-Redelivery-Origin", "value": "t/0@0"},
+            {"key": "Altair-Redelivery-Timestamp", "value": records[0]["timestamp_ms"].to_string()},
         ]);
         let headers = if is_replay { &records[1]["headers"] } else { &forged };
         assert!(headers.to_string().contains("altair-redelivery-queue"), "{headers}");
@@ -193,18 +193,17 @@ async fn pending_redelivery_survives_a_backup_and_a_mirror() {
         format!("mirror create m --topic t --topic dead --from {from}"),
         "mirror switchover m --yes".to_owned(),
     ];
-    for commands in [restore, mirror] {
+    // A restore writes as a producer, whose headers do not count, so every queue gets the copy.
+    for (commands, is_trusted) in [(restore, false), (mirror, true)] {
         let (target, address) = start_with_topics(&[]).await;
         for command in &commands {
             run_ok(&target, command).await;
         }
         assert_eq!(post(address, "subscriptions/acme/resume", json!({})).await["settings"]["rate"], "1000/m");
-        // The first part is the subscription's ID, which a restore replaces.
-        let id = next_id(&mut endpoint).await;
-        assert_eq!(id.split_once('-').unwrap().1, original.split_once('-').unwrap().1, "{commands:?}");
+        assert_eq!(next_id(&mut endpoint).await == original, is_trusted);
         create_queue(address, "mail", "t").await;
         produce(address, "t", &["end"]).await;
-        assert_eq!(finish(address, "mail", 2).await, ["paid", "end"], "{commands:?}");
+        assert_eq!(finish(address, "mail", 2).await, ["paid", if is_trusted { "end" } else { "paid" }]);
         assert_eq!(endpoint.next().await.body, "end");
         target.stop().await;
     }

@@ -14,7 +14,7 @@ async fn returned_queue_settings_are_accepted_in_requests() {
     let settings = json!({
         "lease_ms": 7_000, "max_attempts": 3, "backoff_first_ms": 20, "backoff_most_ms": 90,
         "backoff_initial_ms": 20, "backoff_max_ms": 90, "ttl_ms": 60_000,
-        "dead_letter_topic": "dead", "discard": false, "filter": null,
+        "dead_letter_topic": "dead", "discard": false, "filter": null, "rate": "100/m", "log_topic": null,
     });
     for kind in ["queues", "subscriptions"] {
         let mut body = settings.clone();

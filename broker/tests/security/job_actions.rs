@@ -70,9 +70,18 @@ async fn job_actions_are_authorized_and_audited() {
         if expected.is_ok() {
             let entry =
                 wait_for_entry(api, |entry| entry["user"] == user && entry["operation"] == operation).await;
-            assert_eq!(entry["names"][0], GROUP, "{entry}");
+            assert_eq!(entry["names"], serde_json::json!([GROUP, format!("{TOPIC}/0@0")]), "{entry}");
         }
     }
+    allow(api, "producer", &[(All, Topic, "*")]).await;
+    let query = api::DeadLetterQuery { topic: TOPIC.into(), queue: GROUP.into(), ..Default::default() };
+    let request = api::RedriveOrDropRequest { query, redrive: true, ..Default::default() };
+    let redrive = api.queues.settle_dead_letters(&context_for(cert_principal("producer")), request).await;
+    assert_eq!(
+        redrive.unwrap_err().code,
+        ErrorCode::Denied,
+        "a forged dead letter would reach only that queue"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -185,7 +185,7 @@ impl OffsetRestorer<'_> {
         Ok(())
     }
 
-    /// Creates a queue in the paused state. Returns notes about the settings that the cluster does not support. If
+    /// Creates a queue in the paused state. Returns notes about the settings that it lacks. If
     /// there are any, the queue must stay paused.
     async fn create_paused_queue(&self, queue: &QueueBackup) -> Result<Vec<String>, ApiError> {
         let (name, mut losses) = (&queue.name, Vec::new());
@@ -195,6 +195,14 @@ impl OffsetRestorer<'_> {
         request.options = options_to_proto(&queue.settings);
         (request.paused, request.requires_topic_read) = (true, queue.requires_topic_read);
         while let Err(error) = self.client.queues().put_queue(request.clone()).await {
+            if error.code() == ErrorCode::UnknownTopic
+                && let Some(topic) = request.options.as_mut().and_then(|options| options.log_topic.take())
+            {
+                losses.push(format!(
+                    "subscription {name} has no delivery log, because its log topic {topic} does not exist"
+                ));
+                continue;
+            }
             if ![ErrorCode::NotSupported, ErrorCode::UnsupportedVersion].contains(&error.code()) {
                 return Err(error.into_api());
             }

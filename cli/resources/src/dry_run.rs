@@ -8,7 +8,6 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::pb;
 use wire::pb::resource_check::Check;
-use wire::topic_name::DISCARD_DEAD_LETTERS;
 
 use crate::execute::{PlanExecutor, put_cron, put_queue, replication_job};
 use crate::lockout_check;
@@ -151,19 +150,17 @@ fn changes_accepted_records(operation: &Operation) -> bool {
     }
 }
 
-/// Discarding replaces a removed destination, so that the broker does not warn about endless retries.
+/// A TTL replaces a removed destination, so that the broker does not warn about endless retries.
 fn remove_outputs(queue: &mut QueueSpec, topics: &BTreeSet<&str>) {
     if queue.dead_letter_topic().is_some_and(|topic| topics.contains(topic)) {
-        queue.settings.dead_letters = Some(DISCARD_DEAD_LETTERS.to_owned());
+        (queue.settings.dead_letters, queue.settings.max_attempts) = (Some(String::new()), Some(0));
+        queue.settings.ttl_ms = Some(1);
     }
     if queue.log_topic().is_some_and(|topic| topics.contains(topic)) {
         queue.options.log_topic = Some(String::new());
     }
     if queue.target_topic().is_some_and(|topic| topics.contains(topic)) {
-        queue.settings.push = None;
-        if queue.dead_letter_topic().is_none() && queue.settings.max_attempts() == 0 {
-            queue.settings.dead_letters = Some(DISCARD_DEAD_LETTERS.to_owned());
-        }
+        (queue.settings.push, queue.settings.ttl_ms) = (None, Some(1));
     }
 }
 

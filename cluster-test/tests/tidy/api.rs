@@ -73,6 +73,7 @@ const NON_REQUEST_METHODS: &[&str] = &[
     "settle_local",
     "pause_push_queue",
     "copy_to_topic",
+    "write_delivery_log",
     "decode_for_webhook",
     "authenticate",
     "allows_cleartext_passwords",

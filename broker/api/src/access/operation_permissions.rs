@@ -229,6 +229,10 @@ operations! {
     DescribeQueue: Describe Group,
     /// Reset a queue's position.
     SeekQueue: Alter Group,
+    /// End the backoff of jobs, or deliver finished jobs again.
+    RetryJobs: Alter Group,
+    /// Acknowledge jobs without a lease.
+    CancelJobs: Alter Group,
     /// Lease records.
     Receive: Read Group,
     /// Settle leased records, for example by acknowledging them.

@@ -2,9 +2,10 @@
 //! for display: a production webhook must not stop when its author leaves.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use engine::metadata::feature_level;
-use engine::queue::QueueSettings;
+use engine::queue::{QueueDefinition, QueueSettings};
 use engine::security::ResourceKind;
 use wire::api_error::ApiError;
 
@@ -22,6 +23,8 @@ pub struct ResourceUsers {
     pub queues: BTreeMap<String, String>,
     /// Those of cron schedules.
     pub crons: BTreeMap<String, String>,
+    /// The queues that have a `rate` or a `log_topic`. They include secrets, which frontends must not reveal.
+    pub queues_with_options: Vec<Arc<QueueDefinition>>,
 }
 
 impl AccessLayer {
@@ -38,7 +41,11 @@ impl AccessLayer {
         let crons = (image.crons.values())
             .filter(|cron| self.may_read(context, &cron.settings.topic))
             .filter_map(|cron| Some((cron.name.clone(), cron.set_by.clone()?)));
-        Ok(ResourceUsers { queues: queues.collect(), crons: crons.collect() })
+        let with_options = (image.queues.values())
+            .filter(|queue| queue.settings.rate.is_some() || queue.settings.log_topic.is_some())
+            .filter(|queue| self.may_describe(context, ResourceKind::Group, &queue.name.0));
+        let queues_with_options = with_options.cloned().collect();
+        Ok(ResourceUsers { queues: queues.collect(), crons: crons.collect(), queues_with_options })
     }
 
     /// The name to store for a change by `user`, which is empty if the caller is not a user.

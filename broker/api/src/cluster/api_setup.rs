@@ -148,6 +148,8 @@ mod tests {
             "79 Bulk ListQueueJobsRequest",
             "80 Bulk ForwardedEpochQuery",
             "81 Bulk ForwardedSkipRequest",
+            "82 Control PermitRequest",
+            "83 Control PartitionJobsRequest",
         ];
         let handlers = PeerHandlers::new(register);
         let rows = handlers.methods().map(|(number, connection, request)| {

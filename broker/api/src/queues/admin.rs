@@ -314,8 +314,7 @@ impl QueueLayer {
         let deadline = context.deadline;
         self.access.run_admitted(self.access.admit(context, Operation::TestEndpoint, &[&name]), async move {
             let queue = self.find_user_queue(&name, deadline).await?;
-            let is_webhook = queue.settings.push.is_some() && queue.settings.target_topic().is_none();
-            match self.registry.pusher().filter(|_| is_webhook) {
+            match self.registry.pusher().filter(|_| queue.settings.is_webhook()) {
                 Some(pusher) => Ok(pusher.test(queue).await),
                 None => Err(no_endpoint_error(&name)),
             }
@@ -449,7 +448,18 @@ impl QueueLayer {
             origin: _,
             inherits_topic_read,
             set_by: _,
+            rate,
+            log_topic,
         } = settings;
+        if rate.is_some() {
+            let unsupported = "only subscriptions can have a rate, and only per second, until the cluster upgrade is \
+                finalized";
+            self.access.require_feature_level(feature_level::QUEUE_RATES, unsupported, deadline).await?;
+        }
+        if log_topic.is_some() {
+            let unsupported = "delivery logs are not available until the cluster upgrade is finalized";
+            self.access.require_feature_level(feature_level::DELIVERY_LOG, unsupported, deadline).await?;
+        }
         if *inherits_topic_read {
             let unsupported = "a copied queue cannot require permission to read its topics until the cluster \
                 upgrade is finalized";
@@ -480,7 +490,7 @@ impl QueueLayer {
     }
 
     /// Authorizes the settings of a queue. A queue exposes its topics to its workers, so the caller needs
-    /// permission to read them, to write to the dead-letter and target topics, and to manage the subscription
+    /// permission to read them, to write to the dead-letter, target and log topics, and to manage the subscription
     /// if there is one.
     pub(super) fn authorize_settings(
         &self,
@@ -490,14 +500,9 @@ impl QueueLayer {
         settings: &QueueSettings,
     ) -> Result<(), ApiError> {
         self.authorize_topics(context, image, settings)?;
-        if let Some(dlq_topic) = &settings.dead_letters {
-            self.access.check_permission(
-                context,
-                (AclOperation::Write, ResourceKind::Topic),
-                &[dlq_topic],
-            )?;
-        }
-        if let Some(target) = settings.target_topic() {
+        let targets =
+            [settings.dead_letters.as_deref(), settings.target_topic(), settings.log_topic.as_deref()];
+        for target in targets.into_iter().flatten() {
             self.access.check_permission(context, (AclOperation::Write, ResourceKind::Topic), &[target])?;
         }
         if settings.push.as_ref().is_some_and(|push| push.decode) {

@@ -31,6 +31,14 @@ pub struct JobActionResponse {
     pub warnings: Vec<String>,
 }
 
+/// The change that a request makes to its jobs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, prost::Enumeration)]
+#[repr(i32)]
+pub(crate) enum JobAction {
+    Retry = 0,
+    Cancel = 1,
+}
+
 /// What happened to a job. Brokers exchange the numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, prost::Enumeration)]
 #[repr(i32)]

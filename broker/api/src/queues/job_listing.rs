@@ -1,32 +1,37 @@
 //! Lists the running and retrying records of a queue, by merging one page from each partition leader.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use engine::metadata::feature_level;
 use engine::partition::Replica;
-use engine::queue::{JobState, JobStatus};
+use engine::queue::{JobState, JobStatus, OffsetRanges};
 use engine::security::ResourceKind;
 use futures::future::{BoxFuture, join_all};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
-use wire::ids::{PartitionIndex, TopicPartition};
+use wire::ids::TopicPartition;
+use wire::record::OwnedRecord;
 
 use super::QueueLayer;
 use super::job_listing_types::{ListQueueJobsRequest, QueueJob, QueueJobPage};
 use super::receive_settle::{MAX_BYTES, NO_WAIT_TIMEOUT};
-use super::runtime::actor::command::{JobQuery, QueueCommand};
-use super::runtime::actor::job_listing::{STATE_NAMES, state_name};
-use super::runtime::actor::partition_leader_state::read_offsets;
+use super::record_selector::RecordSelector;
+use super::redelivery_headers::parse_position;
+use super::runtime::actor::command::{JobQuery, PartitionJobs, QueueCommand};
+use super::runtime::actor::job_listing::{STATE_NAMES, WAITING, state_name};
+use super::runtime::actor::log_reads::{read_chunk, read_offsets};
 use crate::routing::peer_rpc::{PeerHandlers, PeerMethod};
-use crate::{Operation, RequestContext};
+use crate::{Operation, RequestContext, header_text};
 
 const DEFAULT_LIMIT: usize = 100;
 const MAX_LIMIT: usize = 500;
+/// The header in which applications name a job.
+const NAME_HEADER: &str = "job";
 const PREVIEW_BYTES: usize = 1 << 10;
 /// After this time, a leader lists the remaining jobs without their keys, values and ages.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
@@ -39,6 +44,8 @@ struct LeaderJobPage {
     /// The partitions that the broker leads.
     #[prost(string, repeated, tag = "2")]
     partitions: Vec<String>,
+    #[prost(btree_map = "string, uint64", tag = "3")]
+    counts: BTreeMap<String, u64>,
 }
 
 pub(super) fn register(handlers: &mut PeerHandlers<Arc<QueueLayer>>) {
@@ -74,7 +81,11 @@ impl QueueLayer {
                     .into_iter()
                     .map(|leader| self.request_jobs(leader, &request));
                 let (mut jobs, mut reported) = (Vec::new(), BTreeSet::new());
+                let mut counts = BTreeMap::from(STATE_NAMES.map(|state| (state.to_owned(), 0)));
                 for page in join_all(pages).await.into_iter().flatten() {
+                    page.counts
+                        .into_iter()
+                        .for_each(|(state, count)| *counts.entry(state).or_default() += count);
                     jobs.extend(page.jobs);
                     reported.extend(page.partitions);
                 }
@@ -92,7 +103,8 @@ impl QueueLayer {
                 for job in &mut jobs {
                     job.last_error.take_if(|_| !may_see_errors);
                     if !self.access.is_allowed(&context, Operation::TraceRecord, &job.topic) {
-                        (job.key, job.value, job.last_error, job.is_truncated) = (None, None, None, false);
+                        (job.key, job.value, job.name, job.last_error) = (None, None, None, None);
+                        job.is_truncated = false;
                     }
                 }
                 let mut unavailable_partitions = Vec::new();
@@ -103,7 +115,7 @@ impl QueueLayer {
                         .map(|partition| format!("{}/{}", topic.name, partition.index));
                     unavailable_partitions.extend(names.filter(|name| !reported.contains(name)));
                 }
-                Ok(QueueJobPage { jobs, next, unavailable_partitions })
+                Ok(QueueJobPage { jobs, next, unavailable_partitions, counts })
             },
         )
     }
@@ -122,18 +134,30 @@ impl QueueLayer {
     async fn list_local_jobs(&self, request: &ListQueueJobsRequest) -> Result<LeaderJobPage, ApiError> {
         let mut page = LeaderJobPage::default();
         let queue = self.find_queue(&self.access.deps().metadata.image(), &request.queue);
-        let Some(task) = queue.and_then(|queue| self.registry.task_handle(queue.id)) else {
+        let Some((task, queue)) = queue.and_then(|queue| Some((self.registry.task_handle(queue.id)?, queue)))
+        else {
             return Ok(page);
         };
-        let (reply, response) = oneshot::channel();
-        task.send(QueueCommand::ListJobs(parse_query(request)?, reply)).await;
+        let (query, (reply, response)) = (parse_query(request)?, oneshot::channel());
+        let (limit, selector) = (query.limit + 1, RecordSelector::new(&queue));
+        task.send(QueueCommand::ListJobs(query, reply)).await;
         let (deadline, now_ms) = (Instant::now() + READ_TIMEOUT, self.access.now_ms());
-        for (tp, replica, statuses) in response.await.unwrap_or_default() {
-            let mut jobs: Vec<_> =
-                statuses.into_iter().map(|status| describe_job(&tp, status, now_ms)).collect();
+        for PartitionJobs { topic_partition: tp, replica, jobs, counts, not_waiting } in
+            response.await.unwrap_or_default()
+        {
+            let mut jobs: Vec<_> = jobs.into_iter().map(|status| describe_job(&tp, status, now_ms)).collect();
             // An unreadable record is listed without its content.
             drop(timeout_at(deadline, add_contents(&replica, &mut jobs, now_ms)).await);
             page.jobs.extend(jobs);
+            if let Some(excluded) = not_waiting {
+                let waiting =
+                    read_waiting_jobs((&tp, &replica), &excluded, &selector, limit - page.jobs.len(), now_ms);
+                let Ok(Ok(waiting)) = timeout_at(deadline, waiting).await else { continue };
+                page.jobs.extend(waiting);
+            }
+            counts
+                .into_iter()
+                .for_each(|(state, count)| *page.counts.entry(state.to_owned()).or_default() += count);
             page.partitions.push(tp.to_string());
         }
         Ok(page)
@@ -153,11 +177,7 @@ fn parse_query(request: &ListQueueJobsRequest) -> Result<JobQuery, ApiError> {
     if limit > MAX_LIMIT {
         return invalid(format!("a page can have at most {MAX_LIMIT} jobs, but {limit} were requested"));
     }
-    let after = request.after.rsplit_once('@').and_then(|(name, offset)| {
-        let (topic, index) = name.rsplit_once('/')?;
-        let partition = PartitionIndex(index.parse().ok()?);
-        Some((TopicPartition { topic: topic.to_owned(), partition }, offset.parse().ok()?))
-    });
+    let after = parse_position(&request.after);
     if after.is_none() && !request.after.is_empty() {
         return invalid(
             "`after` must be the `next` value of the previous page, such as orders/3@4711".to_owned(),
@@ -201,13 +221,48 @@ async fn add_contents(replica: &Replica, jobs: &mut [QueueJob], now_ms: i64) -> 
         done += scanned.max(1);
         for record in records {
             let Ok(index) = offsets.binary_search(&record.offset.0) else { continue };
-            let (job, parts) = (&mut jobs[index], [record.key.as_ref(), record.value.as_ref()]);
-            job.age_ms = Some(elapsed_ms(record.timestamp_ms, now_ms));
-            job.is_truncated = parts.iter().flatten().any(|part| part.len() > PREVIEW_BYTES);
-            [job.key, job.value] = parts.map(|part| part.map(|bytes| preview(bytes)));
+            set_content(&mut jobs[index], &record, now_ms);
         }
     }
     Ok(())
+}
+
+/// Reads the first `limit` selected records that are not `excluded`.
+async fn read_waiting_jobs(
+    (tp, replica): (&TopicPartition, &Replica),
+    excluded: &OffsetRanges,
+    selector: &RecordSelector,
+    limit: usize,
+    now_ms: i64,
+) -> Result<Vec<QueueJob>, ApiError> {
+    let (mut jobs, mut from) = (Vec::new(), excluded.range_end(0).unwrap_or(0));
+    while jobs.len() < limit && from < replica.last_stable_offset().0 {
+        let chunk = read_chunk(replica, from, READ_TIMEOUT).await?;
+        let waiting = chunk
+            .records
+            .iter()
+            .filter(|record| !excluded.contains(record.offset.0) && selector.selects(record));
+        for record in waiting.take(limit - jobs.len()) {
+            let (topic, partition, offset) = (tp.topic.clone(), tp.partition.0, record.offset.0);
+            let mut job =
+                QueueJob { topic, partition, offset, state: WAITING.to_owned(), ..QueueJob::default() };
+            set_content(&mut job, record, now_ms);
+            jobs.push(job);
+        }
+        from = excluded.range_end(chunk.next_offset).unwrap_or(chunk.next_offset).max(from + 1);
+        // Cached reads never wait, so the caller's timeout could not fire.
+        tokio::task::yield_now().await;
+    }
+    Ok(jobs)
+}
+
+fn set_content(job: &mut QueueJob, record: &OwnedRecord, now_ms: i64) {
+    let parts = [record.key.as_ref(), record.value.as_ref()];
+    job.age_ms = Some(elapsed_ms(record.timestamp_ms, now_ms));
+    job.is_truncated = parts.iter().flatten().any(|part| part.len() > PREVIEW_BYTES);
+    [job.key, job.value] = parts.map(|part| part.map(|bytes| preview(bytes)));
+    let name = header_text(&record.headers, NAME_HEADER);
+    job.name = name.map(|name| name[..name.floor_char_boundary(PREVIEW_BYTES)].to_owned());
 }
 
 /// Copies the start of a key or value, so that its batch can be freed. Text is cut between two characters.

@@ -1,5 +1,7 @@
 //! The request and the response of a queue's job listing. Brokers also exchange them.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 
 /// A request for a page of a queue's running and retrying records.
@@ -28,9 +30,11 @@ pub struct QueueJobPage {
     pub next: String,
     /// The partitions whose leaders did not respond.
     pub unavailable_partitions: Vec<String>,
+    /// The number of jobs in each state, on all pages.
+    pub counts: BTreeMap<String, u64>,
 }
 
-/// A record that has been delivered and is not finished.
+/// An unfinished record.
 #[derive(Clone, prost::Message)]
 pub struct QueueJob {
     /// The record's topic.
@@ -42,7 +46,7 @@ pub struct QueueJob {
     /// The record's offset.
     #[prost(uint64, tag = "3")]
     pub offset: u64,
-    /// `running`, `retrying`, `suspect` or `blocked`.
+    /// `waiting`, `running`, `retrying`, `suspect` or `blocked`.
     #[prost(string, tag = "4")]
     pub state: String,
     /// Number of deliveries.
@@ -78,4 +82,7 @@ pub struct QueueJob {
     /// True if the key or the value is longer.
     #[prost(bool, tag = "15")]
     pub is_truncated: bool,
+    /// The start of the record's `job` header.
+    #[prost(string, optional, tag = "16")]
+    pub name: Option<String>,
 }

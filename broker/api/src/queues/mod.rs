@@ -15,15 +15,23 @@ mod admin;
 mod cron;
 mod dead_letters;
 mod delayed_admin;
+mod delivery_log;
 mod describe;
+mod job_action_types;
+mod job_actions;
 mod job_listing;
 mod job_listing_types;
 mod lease_token;
 mod metrics;
 mod position_admin;
 mod proto;
+mod rate_coordinator;
+mod rate_limiter;
 mod receive_settle;
 mod record_history;
+mod record_selector;
+mod redelivery;
+mod redelivery_headers;
 mod rejected_parts;
 mod request_response_types;
 pub(crate) mod rpc;
@@ -49,13 +57,17 @@ pub use ack_export_import::{PartitionAckProgress, SetAckProgressRequest};
 pub use cron::{CronDescription, CronPage, TriggeredRecord};
 pub use dead_letters::{
     DeadLetter, DeadLetterListing, DeadLetterQuery, DeadLetterTopicSummary, RedriveOrDropRequest,
+    RedriveOrDropResponse,
 };
 pub use delayed_admin::{ListScheduledRecordsQuery, ScheduledRecord, ScheduledRecordPage};
 pub(crate) use describe::{LeaderQueueReport, QueueReportOptions};
+pub use job_action_types::{CancelJobsRequest, JobActionResponse, JobOutcome, RetryJobsRequest};
 pub use job_listing_types::{ListQueueJobsRequest, QueueJob, QueueJobPage};
 pub(crate) use position_admin::AdminAckStateChange;
 pub use position_admin::{PartitionSeekResult, SeekQueueRequest};
+pub use rate_limiter::RateLimiter;
 pub use record_history::{RecordHistoryEvent, RecordWithHistory};
+pub use redelivery_headers::RecordIdentity;
 pub use request_response_types::{
     DeleteQueueRequest, LeasedRecord, ListQueuesRequest, PauseQueueRequest, PushSettingsUpdate,
     PutQueueRequest, QueueDescription, QueuePartitionDescription, QueuePartitionStatus, QueueSettingsUpdate,

@@ -35,6 +35,8 @@ impl From<pb::QueueSettings> for QueueSettingsUpdate {
             dead_letters: dead_letters.filter(|_| !discards),
             discard: discards.then_some(true),
             filter,
+            rate: None,
+            log_topic: None,
             push: push.map(Into::into),
             requires_topic_read: false,
             source_set_by: None,

@@ -35,9 +35,9 @@ use crate::routing::replica_lookup;
 use crate::{Operation, RequestContext};
 
 /// How long a broker keeps trying to reach a partition leader. A failover takes less than a second.
-const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Backoff between two attempts to reach a leader.
-const RETRY_BACKOFF: Duration = Duration::from_millis(50);
+pub(super) const RETRY_BACKOFF: Duration = Duration::from_millis(50);
 /// Default and maximum number of records and bytes in a receive response.
 const DEFAULT_RECORDS: usize = 1;
 pub(super) const MAX_RECORDS: usize = 10_000;
@@ -597,7 +597,7 @@ fn merge_result(current: &mut Result<(), ApiError>, result: Result<(), ApiError>
 }
 
 /// True if the error indicates a leader change that has happened or is in progress.
-fn is_leader_change(error: &ApiError) -> bool {
+pub(super) fn is_leader_change(error: &ApiError) -> bool {
     use ErrorCode::{NoLeader, NotLeader, NotReady, NotReplica, ShuttingDown, Unavailable};
     matches!(error.code, NoLeader | NotLeader | NotReady | NotReplica | ShuttingDown | Unavailable)
 }

@@ -6,18 +6,18 @@ use std::time::Duration;
 use engine::group::GroupWithOffsets;
 use engine::metadata::image::MetadataImage;
 use engine::partition::run_blocking_in_place;
-use engine::queue::{OffsetRanges, QueueDefinition};
+use engine::queue::QueueDefinition;
 use engine::security::ResourceKind;
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 use wire::api_error::ApiError;
-use wire::error_code::ErrorCode;
 use wire::ids::{GroupId, Offset, TopicId, TopicIdPartition, TopicPartition};
 use wire::record::OwnedRecord;
 
 use crate::queues::QueueLayer;
 use crate::queues::dead_letters::DeadLetterState;
 use crate::queues::describe::{LeaderQueueReport, QueueReportOptions};
+use crate::queues::record_selector::RecordSelector;
 use crate::queues::runtime::delayed_record_delivery;
 use crate::routing::replica_lookup;
 use crate::{Operation, RequestContext};
@@ -65,14 +65,7 @@ impl QueueLayer {
                 let image = self.access.deps().metadata.image();
                 let topic = self.routing.topic(&image, &tp.topic)?.clone();
                 replica_lookup::partition(&topic, tp.partition)?;
-                let (records, _) =
-                    self.read_unacked(&tp, offset.0, &OffsetRanges::default(), deadline).await?;
-                let record = records.into_iter().find(|record| record.offset == offset).ok_or_else(|| {
-                    ApiError::new(
-                        ErrorCode::OffsetOutOfRange,
-                        format!("{tp} has no record at offset {offset}"),
-                    )
-                })?;
+                let record = self.read_record(&tp, offset.0, deadline).await?;
                 let step = |time_ms, group: &str, description: String| RecordHistoryEvent {
                     time_ms,
                     group: group.to_owned(),
@@ -104,7 +97,12 @@ impl QueueLayer {
                 };
                 for queue in image.queues.values().filter(reads_topic) {
                     let reports = self.leader_reports(queue, &query, deadline).await;
-                    let (time_ms, description) = describe_status(&reports, &tp, offset);
+                    let (time_ms, description) = describe_status(
+                        &reports,
+                        &tp,
+                        offset,
+                        RecordSelector::new(queue).skip_reason(&record),
+                    );
                     let lookup_deadline = deadline.min(Instant::now() + DLQ_LOOKUP_TIMEOUT);
                     let letter = if description == ACKNOWLEDGED {
                         self.find_dead_letter(queue, &tp, offset, lookup_deadline).await
@@ -141,15 +139,22 @@ impl QueueLayer {
 }
 
 /// The time and description of a record's status in a queue, from the reports of the partition leaders.
-fn describe_status(reports: &[LeaderQueueReport], tp: &TopicPartition, offset: Offset) -> (i64, String) {
+fn describe_status(
+    reports: &[LeaderQueueReport],
+    tp: &TopicPartition,
+    offset: Offset,
+    skip_reason: Option<&str>,
+) -> (i64, String) {
     let Some((status, acked)) = reports.iter().find_map(|report| report.partitions.get(tp)) else {
         return (0, "unknown: the partition leader is not responding".to_owned());
     };
+    let unless_skipped =
+        |text: &str| skip_reason.map_or_else(|| text.to_owned(), |reason| format!("the record {reason}"));
     if offset.0 < status.floor || acked.contains(offset.0) {
-        return (0, ACKNOWLEDGED.to_owned());
+        return (0, unless_skipped(ACKNOWLEDGED));
     }
     match reports.iter().find_map(|report| report.record.as_ref()) {
-        None => (0, "not delivered yet".to_owned()),
+        None => (0, unless_skipped("not delivered yet")),
         Some((attempts, state, until_ms)) => {
             let times = if *attempts == 1 { "once".to_owned() } else { format!("{attempts} times") };
             (until_ms.unwrap_or_default(), format!("{state}; delivered {times}"))

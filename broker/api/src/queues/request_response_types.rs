@@ -41,6 +41,11 @@ pub struct QueueSettingsUpdate {
     pub discard: Option<bool>,
     /// Filter expression that records must match to be delivered. An empty string removes it.
     pub filter: Option<String>,
+    /// The rate limit, such as `100/m`. An empty string removes it. This and [`PushSettingsUpdate::rate`] replace
+    /// each other.
+    pub rate: Option<String>,
+    /// The topic for a webhook's delivery log. An empty string removes it.
+    pub log_topic: Option<String>,
     /// Settings for pushing the records to a webhook endpoint or another topic.
     pub push: Option<PushSettingsUpdate>,
     /// True makes workers need permission to read the queue's topics, as in the queue that this one is a copy of.
@@ -204,6 +209,8 @@ pub struct QueuePartitionStatus {
     pub suspects: u64,
     /// True if workers ask for records, and the partition has none to deliver.
     pub has_idle_workers: bool,
+    /// True if the queue's rate limit has recently held back records that a worker asked for.
+    pub is_rate_limited: bool,
 }
 
 /// A request to pause or resume a queue.

@@ -34,8 +34,7 @@ const RECEIVE: PeerMethod<pb::ReceiveRequest, pb::ReceiveResponse> = PeerMethod:
 /// Responds without records once records are available.
 const WAIT_READY: PeerMethod<pb::ReceiveRequest, pb::ReceiveResponse> = PeerMethod::bulk(11);
 const SETTLE: PeerMethod<pb::SettleRequest, pb::SettleResponse> = PeerMethod::bulk(12);
-const STATUS: PeerMethod<internal::QueueStandingRequest, internal::QueueStandingResponse> =
-    PeerMethod::control(13);
+const STATUS: PeerMethod<internal::QueueStandingRequest, QueueStatusResponse> = PeerMethod::control(13);
 const LIST_DELAYED: PeerMethod<internal::QueueSoonRequest, internal::QueueSoonResponse> =
     PeerMethod::control(14);
 const UPDATE_ACKS: PeerMethod<internal::QueueMarkRequest, internal::QueueMarkResponse> =
@@ -62,6 +61,25 @@ struct WorkerReceiveResponse {
     isolate_ms: Option<u32>,
 }
 
+/// The response to `STATUS`. Older brokers send and read it as an [`internal::QueueStandingResponse`].
+#[derive(Clone, prost::Message)]
+struct QueueStatusResponse {
+    #[prost(message, repeated, tag = "1")]
+    partitions: Vec<internal::QueueStanding>,
+    #[prost(bytes = "bytes", tag = "2")]
+    endpoint: Bytes,
+    #[prost(uint64, tag = "3")]
+    dead: u64,
+    #[prost(uint32, tag = "4")]
+    attempts: u32,
+    #[prost(string, tag = "5")]
+    word: String,
+    #[prost(int64, tag = "6")]
+    until_ms: i64,
+    #[prost(bool, tag = "7")]
+    is_rate_limited: bool,
+}
+
 /// The response to `LIST_MEMBERS`. Older brokers send and read it as a [`pb::ListQueueMembersResponse`].
 #[derive(Clone, prost::Message)]
 struct KnownMembersResponse {
@@ -75,7 +93,9 @@ struct KnownMembersResponse {
 
 pub(crate) fn register(handlers: &mut PeerHandlers<Arc<QueueLayer>>) {
     super::ack_copy::register(handlers);
+    super::job_actions::register(handlers);
     super::job_listing::register(handlers);
+    super::rate_coordinator::register(handlers);
     handlers.add(RECEIVE_WITH_STATUS, |api, WorkerReceiveRequest { request, status }| async move {
         let queue = find_queue(&api, &request.queue)?;
         let ReceiveResponse { records, isolate_ms } =
@@ -461,7 +481,7 @@ fn endpoint_from_proto(state: pb::EndpointState) -> WebhookHealthReport {
     }
 }
 
-fn report_to_proto(report: LeaderQueueReport) -> internal::QueueStandingResponse {
+fn report_to_proto(report: LeaderQueueReport) -> QueueStatusResponse {
     let partition = |(tp, (status, done)): (TopicPartition, (QueuePartitionStatus, OffsetRanges))| {
         internal::QueueStanding {
             unfinished: report
@@ -487,7 +507,8 @@ fn report_to_proto(report: LeaderQueueReport) -> internal::QueueStandingResponse
         }
     };
     let (attempts, text, until_ms) = report.record.unwrap_or_default();
-    internal::QueueStandingResponse {
+    QueueStatusResponse {
+        is_rate_limited: report.partitions.values().any(|(status, _)| status.is_rate_limited),
         partitions: report.partitions.into_iter().map(partition).collect(),
         endpoint: report
             .endpoint
@@ -500,7 +521,7 @@ fn report_to_proto(report: LeaderQueueReport) -> internal::QueueStandingResponse
     }
 }
 
-fn report_from_proto(response: internal::QueueStandingResponse) -> LeaderQueueReport {
+fn report_from_proto(response: QueueStatusResponse) -> LeaderQueueReport {
     let mut unfinished = BTreeMap::new();
     let partition = |partition: internal::QueueStanding| {
         let status = QueuePartitionStatus {
@@ -514,6 +535,7 @@ fn report_from_proto(response: internal::QueueStandingResponse) -> LeaderQueueRe
             lost_ms: partition.lost_ms,
             suspects: partition.suspects,
             has_idle_workers: partition.has_idle_workers,
+            is_rate_limited: response.is_rate_limited,
             is_initialized: partition.has_begun,
             blocking: Some(engine::queue::BlockingRecord {
                 offset: partition.blocking_offset,

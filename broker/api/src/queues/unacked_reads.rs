@@ -3,17 +3,37 @@
 use engine::queue::OffsetRanges;
 use tokio::time::Instant;
 use wire::api_error::ApiError;
+use wire::error_code::ErrorCode;
 use wire::ids::{Offset, TopicPartition};
-use wire::record::{BatchHeader, OwnedRecord, decode_records};
+use wire::record::{BatchHeader, OwnedRecord};
 
 use crate::queues::QueueLayer;
+use crate::queues::redelivery_headers::decode_for_queue;
 use crate::queues::runtime::actor::partition_leader_state::not_leader_error;
 use crate::{FetchRequest, Isolation, PartitionFetchRequest};
 
 /// Maximum number of bytes per fetch.
 const MAX_FETCH_BYTES: usize = 1 << 20;
 
+pub(super) fn no_record_error(tp: &TopicPartition, offset: u64) -> ApiError {
+    ApiError::new(ErrorCode::OffsetOutOfRange, format!("{tp} has no record at offset {offset}"))
+}
+
 impl QueueLayer {
+    /// Fetches one record, or fails with `OffsetOutOfRange`.
+    pub(crate) async fn read_record(
+        &self,
+        tp: &TopicPartition,
+        offset: u64,
+        deadline: Instant,
+    ) -> Result<OwnedRecord, ApiError> {
+        let (records, _) = self.read_unacked(tp, offset, &OffsetRanges::default(), deadline).await?;
+        records
+            .into_iter()
+            .find(|record| record.offset.0 == offset)
+            .ok_or_else(|| no_record_error(tp, offset))
+    }
+
     /// Fetches one chunk of records, skipping the offsets in `acked`. Also returns the offset to read from
     /// next.
     pub(crate) async fn read_unacked(
@@ -44,7 +64,7 @@ impl QueueLayer {
         let fetched = fetched.map_or_else(|| Err(not_leader_error()), |item| item.result)?;
         let (mut unacked, mut next) = (Vec::new(), from.max(fetched.log_start.0));
         for batch in &fetched.batches {
-            for record in decode_records(batch, wire::limits::INFLATED_BYTES_MAX)? {
+            for record in decode_for_queue(batch)? {
                 if record.offset.0 >= from {
                     next = record.offset.0 + 1;
                     if !acked.contains(record.offset.0) {

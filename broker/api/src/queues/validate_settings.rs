@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use engine::group::{SUBSCRIPTIONS_MAX, Subscription};
 use engine::metadata::image::MetadataImage;
-use engine::queue::{PushSettings, QueueSettings, Secret};
+use engine::queue::{Backoff, PushSettings, QueueSettings, Secret};
 use engine::queue::{QueueMode, QueueStartPosition, TOPIC_URL_PREFIX};
 use wire::api_error::ApiError;
+use wire::delivery_rate::DeliveryRate;
 use wire::error_code::ErrorCode;
 use wire::ids::GroupId;
 use wire::topic_name;
@@ -98,6 +99,8 @@ pub(crate) fn apply_update(
         dead_letters,
         discard,
         filter,
+        rate,
+        log_topic,
         push,
         requires_topic_read,
         source_set_by: _,
@@ -126,18 +129,7 @@ pub(crate) fn apply_update(
     if let Some(attempts) = max_attempts {
         settings.max_attempts = attempts;
     }
-    for delay in [initial_backoff, max_backoff].into_iter().flatten() {
-        if delay > MAX_BACKOFF {
-            return Err(backoff_too_long(delay));
-        }
-    }
-    let backoff = &mut settings.backoff;
-    backoff.first_ms = initial_backoff.map_or(backoff.first_ms, millis);
-    backoff.max_ms = max_backoff.map_or(backoff.max_ms, millis);
-    if backoff.first_ms > backoff.max_ms {
-        let (first, max) = (backoff.first_ms, backoff.max_ms);
-        return Err(invalid(format!("initial backoff {first} ms exceeds the maximum backoff {max} ms")));
-    }
+    apply_backoff_update(&mut settings.backoff, initial_backoff, max_backoff)?;
     if let Some(ttl) = ttl {
         settings.ttl_ms = (!ttl.is_zero()).then(|| millis(ttl));
     }
@@ -149,6 +141,7 @@ pub(crate) fn apply_update(
         }
         settings.filter = (!text.trim().is_empty()).then_some(text);
     }
+    let push_rate = push.as_ref().and_then(|push| push.rate);
     if let Some(push) = push {
         settings.push = Some(apply_push_update(settings.push.unwrap_or_default(), push)?);
     }
@@ -156,8 +149,82 @@ pub(crate) fn apply_update(
         // Routes default to keyed mode, so that records with the same key keep their order.
         settings.mode = QueueMode::KeyedQueue;
     }
+    apply_rate_update(&mut settings, rate.as_deref(), push_rate)?;
+    apply_log_topic_update(image, &mut settings, log_topic)?;
     check_dlq_topic(image, &settings)?;
     Ok(settings)
+}
+
+fn apply_backoff_update(
+    backoff: &mut Backoff,
+    initial: Option<Duration>,
+    max: Option<Duration>,
+) -> Result<(), ApiError> {
+    if let Some(delay) = [initial, max].into_iter().flatten().find(|delay| *delay > MAX_BACKOFF) {
+        return Err(backoff_too_long(delay));
+    }
+    backoff.first_ms = initial.map_or(backoff.first_ms, millis);
+    backoff.max_ms = max.map_or(backoff.max_ms, millis);
+    if backoff.first_ms > backoff.max_ms {
+        let (first, max) = (backoff.first_ms, backoff.max_ms);
+        return Err(invalid(format!("initial backoff {first} ms exceeds the maximum backoff {max} ms")));
+    }
+    Ok(())
+}
+
+/// Sets the rate limit from either of its two forms. A subscription's rate per second is stored in its push settings,
+/// where every released broker and client finds it.
+fn apply_rate_update(
+    settings: &mut QueueSettings,
+    text: Option<&str>,
+    per_second: Option<u32>,
+) -> Result<(), ApiError> {
+    let parsed = text.map(DeliveryRate::parse).transpose();
+    let parsed = parsed.map_err(|rule| invalid(format!("invalid rate: {rule}")))?;
+    settings.rate = match (parsed, per_second.map(DeliveryRate::per_second)) {
+        (None, None) => settings.rate_limit(),
+        (Some(Some(_)), Some(Some(_))) => return Err(invalid("the request has two rates")),
+        (first, second) => first.flatten().or(second.flatten()),
+    };
+    if let Some(push) = &mut settings.push {
+        push.rate = settings.rate.and_then(DeliveryRate::as_per_second).unwrap_or(0);
+        settings.rate.take_if(|_| push.rate > 0);
+    }
+    Ok(())
+}
+
+/// Sets the log topic. An unchanged one may have been deleted, which must not prevent other updates.
+fn apply_log_topic_update(
+    image: &MetadataImage,
+    settings: &mut QueueSettings,
+    topic: Option<String>,
+) -> Result<(), ApiError> {
+    let is_changed = topic.is_some() && topic != settings.log_topic;
+    if is_changed {
+        settings.log_topic = topic.filter(|topic| !topic.is_empty());
+    }
+    let Some(topic) = &settings.log_topic else { return Ok(()) };
+    if !settings.is_webhook() {
+        return Err(invalid("only a webhook subscription can have a log topic").hint("remove the log topic"));
+    }
+    let unsuitable = |reason: &str| {
+        Err(invalid(format!("topic {topic:?} cannot be the log topic because {reason}"))
+            .hint("choose another topic"))
+    };
+    let others = image.queues.values().map(|queue| &queue.settings).filter(|_| is_changed);
+    if others.chain([&*settings]).any(|queue| queue.dead_letters.as_ref() == Some(topic)) {
+        return unsuitable("it is a dead-letter topic");
+    }
+    topic_name::validate(topic)?;
+    match image.topic(topic) {
+        _ if !is_changed => Ok(()),
+        Some(existing) if existing.is_compacted() => {
+            unsuitable("it is compacted and would keep only the last attempt")
+        }
+        Some(_) => Ok(()),
+        None => Err(ApiError::new(ErrorCode::UnknownTopic, format!("log topic {topic:?} does not exist"))
+            .hint(format!("create the topic {topic} first"))),
+    }
 }
 
 pub(crate) fn check_has_topics(settings: &QueueSettings) -> Result<(), ApiError> {
@@ -267,7 +334,7 @@ fn apply_push_update(mut push: PushSettings, update: PushSettingsUpdate) -> Resu
         url,
         headers,
         batch,
-        rate,
+        rate: _,
         timeout,
         max_in_flight,
         connect_timeout,
@@ -310,7 +377,6 @@ fn apply_push_update(mut push: PushSettings, update: PushSettingsUpdate) -> Resu
             invalid("a route copies records unchanged and cannot decode them").hint("turn off decoding")
         );
     }
-    push.rate = rate.unwrap_or(push.rate);
     if let Some(timeout) = timeout {
         if !TIMEOUT_RANGE.contains(&timeout) {
             return Err(invalid(format!(

@@ -1,4 +1,4 @@
-//! Validates the topics that a queue writes to: the route target and the dead-letter topic.
+//! Validates the topics that a queue writes to: the route target, the dead-letter topic and the log topic.
 
 use std::sync::Arc;
 
@@ -17,6 +17,7 @@ pub(crate) fn check_targets(
     name: &str,
     settings: &QueueSettings,
 ) -> Result<(), ApiError> {
+    settings.log_topic.as_deref().map(reject_internal_topic).transpose()?;
     if let Some(target) = settings.target_topic() {
         reject_internal_topic(target)?;
         if image.topic(target).is_none() {

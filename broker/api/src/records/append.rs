@@ -52,16 +52,27 @@ impl RecordsLayer {
             Some(source) => IdempotencyKey::for_source(key, source)?,
             None => IdempotencyKey::new_internal(key)?,
         };
+        self.write_internal_records(topic, partition, vec![record], &key).await
+    }
+
+    /// Like [`Self::write_internal_record`], for records that belong to one partition.
+    pub(crate) async fn write_internal_records(
+        &self,
+        topic: &str,
+        partition: Option<PartitionIndex>,
+        records: Vec<UnencodedRecord>,
+        key: &IdempotencyKey,
+    ) -> Result<ProduceReceipt, ApiError> {
         // The partition of a delayed record or a dead letter may have been chosen before the topic was indexed,
         // and the topic would now reject it on every retry.
         let is_indexed =
             self.access.deps().metadata.image().topic(topic).is_some_and(|topic| topic.has_key_index());
         let partition = partition.filter(|_| !is_indexed);
         let deadline = Instant::now() + INTERNAL_WRITE_TIMEOUT;
-        let payload = ProducePayload::Records(vec![record]);
+        let payload = ProducePayload::Records(records);
         let item = ProduceItem { topic: topic.to_owned(), partition, payload };
         let options = ProduceWriteOptions::durable(deadline);
-        let outcome = self.append([(0, item)], Some(&key), options).await.pop();
+        let outcome = self.append([(0, item)], Some(key), options).await.pop();
         outcome.map_or_else(
             || Err(invalid("the request contains no records", "send at least one record")),
             |outcome| outcome.result,

@@ -24,7 +24,7 @@ use wire::error_code::ErrorCode;
 use wire::ids::{Offset, PartitionIndex, ProducerId};
 use wire::limits::INFLATED_BYTES_MAX;
 use wire::murmur2::partition_for_key;
-use wire::record::{OwnedRecord, ProducerStamp, RecordBatchBuilder, decode_records, is_null};
+use wire::record::{BatchHeader, OwnedRecord, ProducerStamp, RecordBatchBuilder, decode_records, is_null};
 
 use crate::access::tracing_spans::{TRACEPARENT, TRACESTATE};
 use crate::invalid;
@@ -39,6 +39,9 @@ use crate::{
 
 /// The sequence number of a probe. It is far beyond any sequence number that the batch of a key can reach.
 const PROBE_SEQUENCE: u32 = 1 << 30;
+/// The sequence number of an internal write whose reserved headers the broker has set itself. Clients cannot use the
+/// producer ids of keys, and no other internal write has this number. It is stored.
+const TRUSTED_SEQUENCE: u32 = 1;
 /// Begins the keys that the SDKs generate.
 const GENERATED_KEY_PREFIX: &str = "altair-sdk:";
 /// Maximum length of a key, in bytes.
@@ -100,7 +103,16 @@ impl IdempotencyKey {
         let record = UnencodedRecord { key, value, headers, ..UnencodedRecord::default() };
         let sum =
             crc32c::crc32c_append(checksum(std::iter::once(&record), true), &timestamp_ms.to_le_bytes());
-        Ok(Self { source_checksum: (sum >> 1).max(1), ..Self::new_internal(text)? })
+        Ok(Self { source_checksum: (sum >> 1).max(TRUSTED_SEQUENCE + 1), ..Self::new_internal(text)? })
+    }
+
+    /// Makes [`has_trusted_headers`] true for the batch of this internal key. Requires [`feature_level::JOB_ACTIONS`].
+    pub(crate) fn with_trusted_headers(self) -> Self {
+        Self {
+            text: format!("{}:{}", self.text, self.source_checksum),
+            source_checksum: TRUSTED_SEQUENCE,
+            ..self
+        }
     }
 
     /// Creates the key of a client's request, scoped to its user if the feature level allows.
@@ -221,6 +233,13 @@ impl IdempotencyKey {
         let folded = halves.iter().fold(0, |folded, half| folded ^ u64::from_be_bytes(*half));
         ProducerId(ProducerStamp::FIRST_KEY_ID | folded >> 2)
     }
+}
+
+/// True if the batch was written with [`IdempotencyKey::with_trusted_headers`].
+pub(crate) fn has_trusted_headers(batch: &BatchHeader) -> bool {
+    batch.producer().is_some_and(|stamp| {
+        ProducerKind::of(&stamp) == ProducerKind::InternalKey && stamp.first_sequence == TRUSTED_SEQUENCE
+    })
 }
 
 impl RecordsLayer {

@@ -213,6 +213,12 @@ pub struct QueueSettings {
 }
 
 impl QueueSettings {
+    /// True if the broker sends the records to an HTTP endpoint.
+    #[must_use]
+    pub fn is_webhook(&self) -> bool {
+        self.push.is_some() && self.target_topic().is_none()
+    }
+
     /// The rate limit, from either of its two settings.
     #[must_use]
     pub fn rate_limit(&self) -> Option<DeliveryRate> {
@@ -462,7 +468,8 @@ mod tests {
         let named = QueueSettings { set_by: Some("ann".into()), ..QueueSettings::default() };
         assert!(serde_json::to_string(&named).unwrap().ends_with(r#""push":null,"set_by":"ann"}"#));
         let (rate, log_topic) = (DeliveryRate::parse("5/m").unwrap(), Some("log".into()));
-        let json = serde_json::to_string(&QueueSettings { rate, log_topic, ..QueueSettings::default() }).unwrap();
+        let json =
+            serde_json::to_string(&QueueSettings { rate, log_topic, ..QueueSettings::default() }).unwrap();
         assert!(json.ends_with(r#""rate":{"count":5,"period_s":60},"log_topic":"log"}"#), "{json}");
     }
 

@@ -1,12 +1,16 @@
 //! Detects cycles in the topic graph, in which each queue has edges from its source topics to its target
-//! topic and its dead-letter topic. A record in such a cycle would be copied forever.
+//! topic, dead-letter topic and log topic. A record in such a cycle would be copied forever.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use super::settings::{QueueDefinition, QueueSettings};
 
 fn output_topics(settings: &QueueSettings) -> impl Iterator<Item = &str> {
-    settings.target_topic().into_iter().chain(settings.dead_letters.as_deref())
+    settings
+        .target_topic()
+        .into_iter()
+        .chain(settings.dead_letters.as_deref())
+        .chain(settings.log_topic.as_deref())
 }
 
 /// True if both settings connect the same topics. A change that keeps them is always allowed, so that a queue in an existing cycle

@@ -19,7 +19,8 @@ kind! {
 kind! {
     pub(super) DEAD_LETTERS = "letters" [
         id "ID", reason "REASON", attempts "ATTEMPTS" Number, time_ms "TIME" Time, origin "FROM", group_id "GROUP",
-        "KEY" = format_preview(original_record(dead_letter).key.as_ref()), "ERROR" = terminal_escaping::escape_line(&dead_letter.error).into_owned()
+        "KEY" = format_preview(original_record(dead_letter).key.as_ref()),
+        "ERROR" = terminal_escaping::escape_line(dead_letter.error.lines().next().unwrap_or_default()).into_owned()
     ] dead_letter_row(dead_letter: &pb::DeadLetter)
     id: "string", "dead letter ID (topic/partition@offset), as accepted by --id" = dead_letter.id;
     reason: "string", "attempts (maximum delivery attempts reached), expired, or rejected" = dead_letter.reason;

@@ -19,7 +19,7 @@ kind! {
         age_ms "AGE" Duration,
         "RUNNING" = job.running_ms.map_or_else(|| "-".to_owned(), format_duration_ms),
         next_delivery_ms "NEXT DELIVERY" Time, worker "WORKER", "VALUE" = format_preview(job.value.as_ref()),
-        "LAST ERROR" = escape_line(job.last_error.as_deref().unwrap_or("-")).into_owned()
+        "LAST ERROR" = escape_line(job.last_error().lines().next().unwrap_or("-")).into_owned()
     ] row(job: &pb::QueueJob)
     id: "string", "location of the record, as accepted by queue retry, queue cancel, message trace and --after"
         = format!("{}/{}@{}", job.topic, job.partition, job.offset);

@@ -249,6 +249,17 @@ impl AccessLayer {
     fn resource_states(&self, operation: Operation, names: &[String]) -> Value {
         let kind =
             if operation == Operation::ImportSchemas { ResourceKind::Subject } else { operation.resource() };
+        // The further names of these operations are a user's tokens and ACLs, jobs, or a queue. Programs expect only
+        // the state of the first.
+        let has_details = matches!(
+            operation,
+            Operation::PutUser
+                | Operation::DeleteUser
+                | Operation::RetryJobs
+                | Operation::CancelJobs
+                | Operation::SettleDeadLetters
+        );
+        let names = names.get(..1).filter(|_| has_details).unwrap_or(names);
         let states: Vec<Value> = match kind {
             ResourceKind::Subject if names.is_empty() => vec![self.subject_state(None)],
             ResourceKind::Subject => names.iter().map(|name| self.subject_state(Some(name))).collect(),
@@ -265,9 +276,7 @@ impl AccessLayer {
                     Some(name) => self.mirror_state(name),
                     None => security.redacted_entry(path),
                 };
-                // Further names are the user's tokens and ACLs. Programs expect only the user's state.
-                let is_user = matches!(operation, Operation::PutUser | Operation::DeleteUser);
-                names.iter().take(if is_user { 1 } else { names.len() }).map(state).collect()
+                names.iter().map(state).collect()
             }
             ResourceKind::TransactionalId => Vec::new(),
         };

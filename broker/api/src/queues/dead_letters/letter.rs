@@ -4,6 +4,7 @@ use bytes::Bytes;
 use wire::ids::{PartitionIndex, TopicPartition};
 use wire::record::OwnedRecord;
 
+use crate::queues::redelivery_headers::{DEAD_LETTER_IDENTITY_HEADER, RecordIdentity, is_redelivery_header};
 use crate::queues::rejected_parts;
 
 pub(super) const REASON_HEADER: &str = "altair-dlq-reason";
@@ -38,6 +39,8 @@ pub struct DeadLetter {
     pub queue: String,
     /// When the record was dead-lettered, in Unix milliseconds.
     pub time_ms: i64,
+    /// The identity under which a webhook has sent the record, if the dead letter stores it.
+    pub identity: Option<RecordIdentity>,
 }
 
 impl DeadLetter {
@@ -56,6 +59,7 @@ impl DeadLetter {
             origin: header(ORIGIN_HEADER),
             queue: header(QUEUE_HEADER),
             time_ms: header(TIME_HEADER).parse().unwrap_or(record.timestamp_ms),
+            identity: header(DEAD_LETTER_IDENTITY_HEADER).split_once(' ').and_then(RecordIdentity::parse),
             record: OwnedRecord {
                 headers: record.headers.iter().filter(|(name, _)| is_visible_header(name)).cloned().collect(),
                 ..rejected_parts::restore(record)
@@ -69,9 +73,13 @@ pub(crate) fn is_dead_letter(record: &OwnedRecord) -> bool {
     record.headers.iter().any(|(name, _)| name == REASON_HEADER)
 }
 
-/// The headers that a record had before it was dead-lettered.
+/// The headers that a record had before it was dead-lettered or redelivered.
 pub(super) fn original_headers(record: &OwnedRecord) -> impl Iterator<Item = (String, Bytes)> + '_ {
-    record.headers.iter().filter(|(name, _)| !name.starts_with(HEADER_PREFIX)).cloned()
+    record
+        .headers
+        .iter()
+        .filter(|(name, _)| !name.starts_with(HEADER_PREFIX) && !is_redelivery_header(name))
+        .cloned()
 }
 
 /// True if the value was too large for the dead letter, or the record was already removed.

@@ -34,6 +34,8 @@ pub struct DeadLetterQuery {
     pub topic: String,
     /// Filter by reason: `attempts`, `expired` or `rejected`. Empty matches all.
     pub reason: String,
+    /// Filter by the queue that dead-lettered the record. Empty matches all.
+    pub queue: String,
     /// Filter by record key.
     pub key: Option<Vec<u8>>,
     /// Only records dead-lettered at or after this time, in Unix milliseconds; 0 means no bound.
@@ -218,6 +220,7 @@ impl DeadLetter {
             && (query.until_ms == 0 || self.time_ms < query.until_ms);
         in_time_range
             && (query.reason.is_empty() || self.reason == query.reason)
+            && (query.queue.is_empty() || self.queue == query.queue)
             && query.key.as_ref().is_none_or(|key| self.record.key.as_deref() == Some(key.as_slice()))
             && (ids.is_empty() || ids.contains(&self.id))
     }

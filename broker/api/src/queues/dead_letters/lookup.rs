@@ -8,8 +8,10 @@ use wire::record::OwnedRecord;
 
 use super::internal_queue::dlq_queue;
 use super::letter::{DeadLetter, lacks_value, original_headers};
+use crate::header_text;
 use crate::queues::QueueLayer;
 use crate::queues::describe::QueueReportOptions;
+use crate::queues::redelivery_headers::QUEUE_HEADER;
 use crate::records::produce_types::EXPIRES_AT_HEADER;
 
 /// Whether a dead letter is still pending or has been redriven or dropped.
@@ -89,6 +91,7 @@ impl QueueLayer {
             };
             let is_copy = |record: &&OwnedRecord| {
                 record.timestamp_ms >= letter.time_ms
+                    && header_text(&record.headers, QUEUE_HEADER).is_none_or(|queue| queue == letter.queue)
                     && record.key == letter.record.key
                     && (record.value == letter.record.value || lacks_value(letter))
                     && headers().eq(original_headers(record))

@@ -12,5 +12,5 @@ pub use letter::DeadLetter;
 pub(super) use letter::is_dead_letter;
 pub use listing::{DeadLetterListing, DeadLetterQuery, DeadLetterTopicSummary};
 pub(super) use lookup::DeadLetterState;
-pub use redrive::RedriveOrDropRequest;
+pub use redrive::{RedriveOrDropRequest, RedriveOrDropResponse};
 pub(super) use writer::write_dead_letters;

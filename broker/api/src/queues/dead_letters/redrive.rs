@@ -1,9 +1,9 @@
 //! Redrives dead letters to their original topics, or drops them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
-use bytes::Bytes;
-use engine::queue::OffsetRanges;
+use engine::metadata::feature_level;
 use engine::queue::QueueDefinition;
 use futures::future::{BoxFuture, join_all};
 use tokio::time::Instant;
@@ -16,20 +16,23 @@ use super::internal_queue::dlq_queue;
 use super::letter::{DeadLetter, OMITTED_HEADER, lacks_value, original_headers};
 use super::listing::{DeadLetterQuery, MAX_LIMIT};
 use crate::queues::QueueLayer;
+use crate::queues::redelivery::RedeliveryTarget;
+use crate::queues::redelivery_headers::{RecordIdentity, parse_position};
+use crate::records::idempotency::IdempotencyKey;
 use crate::records::produce_types::EXPIRES_AT_HEADER;
-use crate::schemas::validator::validation_deadline;
 use crate::topics::reject_internal_topic;
 use crate::{Operation, RequestContext, UnencodedRecord};
 
 /// Number of dead letters that are redriven concurrently.
 const REDRIVE_CONCURRENCY: usize = 256;
-/// Redrive concurrency when some values are so large that they must be read from the original topic.
+/// Redrive concurrency when the original records must be read.
 const LARGE_REDRIVE_CONCURRENCY: usize = 4;
 
 /// A request to redrive dead letters to their original topics, or to drop them.
 #[derive(Debug, Clone, Default)]
 pub struct RedriveOrDropRequest {
-    /// Selects the dead letters. Its `limit` and `after` are ignored.
+    /// Selects the dead letters. Its `limit` and `after` are ignored. If it names a queue, no other queue
+    /// receives the redriven records.
     pub query: DeadLetterQuery,
     /// Restricts the selection to these ids. `None` selects all that match the query.
     pub ids: Option<Vec<String>>,
@@ -39,9 +42,31 @@ pub struct RedriveOrDropRequest {
     pub dry_run: bool,
 }
 
+/// The result of a [`RedriveOrDropRequest`].
+#[derive(Debug, Clone, Default)]
+pub struct RedriveOrDropResponse {
+    /// Number of dead letters affected.
+    pub letters: u64,
+    /// Name the other readers that get the redriven records.
+    pub warnings: Vec<String>,
+}
+
+/// What happens to the selected dead letters.
+enum DeadLetterAction {
+    Drop,
+    RedriveToAll,
+    RedriveTo(Arc<QueueDefinition>),
+}
+
+impl DeadLetterAction {
+    /// True if the letter's webhook ID has to be taken from the original record.
+    fn lacks_identity(&self, letter: &DeadLetter) -> bool {
+        matches!(self, Self::RedriveTo(queue) if queue.settings.is_webhook()) && letter.identity.is_none()
+    }
+}
+
 impl QueueLayer {
-    /// Redrives dead letters to their original topics, or drops them. Returns the number of dead letters
-    /// affected.
+    /// Redrives dead letters to their original topics, or drops them.
     ///
     /// # Errors
     /// Same as [`QueueLayer::dead_letters`]. Dead letters that were settled before an error stay settled.
@@ -49,60 +74,109 @@ impl QueueLayer {
         &self,
         context: &RequestContext,
         request: RedriveOrDropRequest,
-    ) -> BoxFuture<'_, Result<u64, ApiError>> {
-        let (deadline, context) = (context.deadline, context.clone());
-        self.access.run_admitted(
-            self.access.admit(&context, Operation::SettleDeadLetters, &[&request.query.topic]),
-            async move {
-                let (mut from, mut settled) = ((PartitionIndex(0), 0), 0);
-                let (mut request, mut not_redriven) = (request, None);
-                if request.query.until_ms == 0 {
-                    // Exclude records that are dead-lettered again during this request; they are new dead
-                    // letters.
-                    request.query.until_ms = self.access.now_ms().saturating_add(1);
+    ) -> BoxFuture<'_, Result<RedriveOrDropResponse, ApiError>> {
+        let admitted = self.access.admit(context, Operation::SettleDeadLetters, &[&request.query.topic]);
+        let DeadLetterQuery { topic, queue, .. } = &request.query;
+        let names =
+            std::iter::once(topic.clone()).chain((!queue.is_empty()).then(|| format!("queue/{queue}")));
+        let admitted = admitted.map(|audit| audit.with_resources(&self.access, names));
+        self.access.run_admitted(admitted, self.settle_selection(context.clone(), request))
+    }
+
+    async fn settle_selection(
+        &self,
+        context: RequestContext,
+        mut request: RedriveOrDropRequest,
+    ) -> Result<RedriveOrDropResponse, ApiError> {
+        let deadline = context.deadline;
+        if request.query.until_ms == 0 {
+            // Exclude records that are dead-lettered again during this request; they are new dead letters.
+            request.query.until_ms = self.access.now_ms().saturating_add(1);
+        }
+        let queue =
+            dlq_queue(self.routing.topic(&self.access.deps().metadata.image(), &request.query.topic)?);
+        let action = self.requested_action(&context, &request).await?;
+        let (mut response, mut not_redriven) = (RedriveOrDropResponse::default(), None);
+        let mut queues_by_topic = BTreeMap::<String, BTreeSet<String>>::new();
+        let mut cursor = (!request.ids.as_ref().is_some_and(Vec::is_empty)).then_some((PartitionIndex(0), 0));
+        while let Some(from) = cursor {
+            let page = (request.ids.as_deref().unwrap_or_default(), from, MAX_LIMIT);
+            let (letters, next) = self.pending_letters(&request.query, page, deadline).await?;
+            for letter in letters.iter().filter(|_| request.redrive) {
+                let topic = self.check_redrive(&context, letter, &action)?;
+                queues_by_topic.entry(topic).or_default().insert(letter.queue.clone());
+            }
+            let reads_originals =
+                letters.iter().any(|letter| lacks_value(letter) || action.lacks_identity(letter));
+            let concurrency = if reads_originals { LARGE_REDRIVE_CONCURRENCY } else { REDRIVE_CONCURRENCY };
+            for chunk in letters.chunks(concurrency).filter(|_| !request.dry_run) {
+                match self.settle_chunk(&queue, chunk, &action, deadline).await {
+                    // A letter whose value is gone or invalid stays pending, and must not block the letters after it.
+                    Err(error)
+                        if matches!(
+                            error.code,
+                            ErrorCode::OffsetOutOfRange
+                                | ErrorCode::SchemaViolation
+                                | ErrorCode::RecordTooLarge
+                        ) =>
+                    {
+                        not_redriven = Some(error)
+                    }
+                    result => result?,
                 }
-                let queue = dlq_queue(
-                    self.routing.topic(&self.access.deps().metadata.image(), &request.query.topic)?,
+            }
+            response.letters += letters.len() as u64;
+            cursor = next;
+        }
+        for (topic, queues) in queues_by_topic {
+            let gets_other_letters =
+                |reader: &str| request.query.queue.is_empty() && queues.iter().any(|name| name != reader);
+            response.warnings.extend(self.copy_warnings(&context, &topic, &gets_other_letters));
+        }
+        not_redriven.map_or(Ok(response), Err)
+    }
+
+    async fn requested_action(
+        &self,
+        context: &RequestContext,
+        request: &RedriveOrDropRequest,
+    ) -> Result<DeadLetterAction, ApiError> {
+        let deadline = context.deadline;
+        match request.query.queue.as_str() {
+            _ if !request.redrive => Ok(DeadLetterAction::Drop),
+            "" => Ok(DeadLetterAction::RedriveToAll),
+            name => {
+                // The copy passes the queue's filter, and the caller may have written the dead letter.
+                self.access.authorize(context, Operation::RetryJobs, name)?;
+                let unsupported =
+                    "dead letters cannot be redriven to one queue until the cluster upgrade is finalized";
+                self.access.require_feature_level(feature_level::JOB_ACTIONS, unsupported, deadline).await?;
+                Ok(DeadLetterAction::RedriveTo(self.find_user_queue(name, deadline).await?))
+            }
+        }
+    }
+
+    /// Returns the topic to which a dead letter is redriven. Its origin header may be forged, so the write is authorized.
+    fn check_redrive(
+        &self,
+        context: &RequestContext,
+        letter: &DeadLetter,
+        action: &DeadLetterAction,
+    ) -> Result<String, ApiError> {
+        let topic = parse_origin(letter)?.0.topic;
+        reject_internal_topic(&topic)?;
+        self.access.authorize(context, Operation::Produce, &topic)?;
+        match action {
+            DeadLetterAction::RedriveTo(queue) if !queue.settings.topics.covers(&topic) => {
+                let message = format!(
+                    "queue {:?} no longer reads topic {topic:?}, so it would not get dead letter {}",
+                    queue.name.0, letter.id
                 );
-                if request.ids.as_ref().is_some_and(Vec::is_empty) {
-                    return Ok(0);
-                }
-                loop {
-                    let page = (request.ids.as_deref().unwrap_or_default(), from, MAX_LIMIT);
-                    let (letters, next) = self.pending_letters(&request.query, page, deadline).await?;
-                    // The origin header may be forged, so authorize the write to the topic that it names.
-                    for letter in letters.iter().filter(|_| request.redrive) {
-                        let (topic, _) = parse_origin(letter)?;
-                        reject_internal_topic(topic)?;
-                        self.access.authorize(&context, Operation::Produce, topic)?;
-                    }
-                    let concurrency = if letters.iter().any(lacks_value) {
-                        LARGE_REDRIVE_CONCURRENCY
-                    } else {
-                        REDRIVE_CONCURRENCY
-                    };
-                    for chunk in letters.chunks(concurrency).filter(|_| !request.dry_run) {
-                        match self.settle_chunk(&queue, chunk, request.redrive, deadline).await {
-                            // A letter whose value is gone or invalid stays pending, and must not block the letters after it.
-                            Err(error)
-                                if matches!(
-                                    error.code,
-                                    ErrorCode::OffsetOutOfRange | ErrorCode::SchemaViolation
-                                ) =>
-                            {
-                                not_redriven = Some(error)
-                            }
-                            result => result?,
-                        }
-                    }
-                    settled += u64::try_from(letters.len()).unwrap_or(u64::MAX);
-                    match next {
-                        Some(next) => from = next,
-                        None => return not_redriven.map_or(Ok(settled), Err),
-                    }
-                }
-            },
-        )
+                Err(ApiError::new(ErrorCode::Conflict, message)
+                    .hint("add the topic to the queue, or drop the dead letter"))
+            }
+            _ => Ok(topic),
+        }
     }
 
     /// Settles dead letters of one topic. Those that were redriven successfully are acknowledged even if
@@ -111,12 +185,14 @@ impl QueueLayer {
         &self,
         queue: &QueueDefinition,
         letters: &[DeadLetter],
-        redrive: bool,
+        action: &DeadLetterAction,
         deadline: Instant,
     ) -> Result<(), ApiError> {
         let sent = letters.iter().map(|letter| async move {
-            let sent = if redrive { self.redrive_letter(queue, letter, deadline).await } else { Ok(()) };
-            (letter, sent)
+            match action {
+                DeadLetterAction::Drop => (letter, Ok(())),
+                _ => (letter, self.redrive_letter(queue, letter, action, deadline).await),
+            }
         });
         let (mut acked, mut failure) = (BTreeMap::<TopicPartition, Vec<u64>>::new(), None);
         for (letter, sent) in join_all(sent).await {
@@ -133,71 +209,71 @@ impl QueueLayer {
         failure.map_or(Ok(()), Err)
     }
 
-    /// Redrives a dead letter to its original partition, or to any partition of the topic if that one no
-    /// longer exists. The expiry header is removed, because a redrive means that the record is still wanted.
     async fn redrive_letter(
         &self,
         queue: &QueueDefinition,
         letter: &DeadLetter,
+        action: &DeadLetterAction,
         deadline: Instant,
     ) -> Result<(), ApiError> {
-        let (topic, partition) = parse_origin(letter)?;
-        let image = self.access.deps().metadata.image();
-        let partition = partition.parse().ok().map(PartitionIndex);
-        let partition = partition
-            .filter(|index| image.topic(topic).is_some_and(|topic| topic.partition(*index).is_some()));
+        let (tp, _) = parse_origin(letter)?;
         let OwnedRecord { key, mut value, mut headers, offset, .. } = letter.record.clone();
-        if lacks_value(letter) {
-            value = self.read_omitted_value(letter, deadline).await?;
+        let mut identity = letter.identity.clone();
+        if lacks_value(letter) || action.lacks_identity(letter) {
+            match self.read_original(letter, deadline).await? {
+                Some(original) => {
+                    identity = Some(RecordIdentity::new(&tp.topic, tp.partition, &original));
+                    value = original.value;
+                }
+                None if lacks_value(letter) => return Err(missing_value_error(letter)),
+                None => {}
+            }
         }
-        headers.retain(|(name, _)| name != EXPIRES_AT_HEADER && name != OMITTED_HEADER);
+        headers.retain(|(name, _)| name != OMITTED_HEADER);
         let record = UnencodedRecord { key, value, headers, ..UnencodedRecord::default() };
-        self.records.validate_schemas(topic, std::slice::from_ref(&record), validation_deadline())?;
+        let target = matches!(action, DeadLetterAction::RedriveTo(_)).then(|| RedeliveryTarget {
+            queue: &letter.queue,
+            origin: identity.as_ref().map_or_else(|| letter.origin.clone(), RecordIdentity::position),
+            timestamp_ms: identity.map(|identity| identity.timestamp_ms),
+        });
         // The key includes the queue id, because a recreated dead-letter topic reuses the same offsets.
         let dedup_key = format!("again:{}:{}@{offset}", queue.id.0, letter.topic_partition.partition);
-        self.records
-            .write_internal_record(topic, partition, record, (&dedup_key, Some(&letter.record)))
-            .await
-            .map(drop)
+        self.append_copy(&tp, record, target, IdempotencyKey::for_source(&dedup_key, &letter.record)?).await
     }
 
-    /// Reads a value that was omitted from a dead letter from the original record.
-    async fn read_omitted_value(
+    /// Reads the record that a dead letter was made from, if it still exists.
+    async fn read_original(
         &self,
         letter: &DeadLetter,
         deadline: Instant,
-    ) -> Result<Option<Bytes>, ApiError> {
-        let gone = || {
-            let message = format!(
-                "dead letter {} does not contain the value, and the original record {} no longer exists",
-                letter.id, letter.origin
-            );
-            ApiError::new(ErrorCode::OffsetOutOfRange, message).hint("drop the dead letter")
+    ) -> Result<Option<OwnedRecord>, ApiError> {
+        let (tp, offset) = parse_origin(letter)?;
+        let record = match self.read_record(&tp, offset, deadline).await {
+            Err(error) if matches!(error.code, ErrorCode::OffsetOutOfRange | ErrorCode::UnknownPartition) => {
+                return Ok(None);
+            }
+            result => result?,
         };
-        let (topic, partition) = parse_origin(letter)?;
-        let tp = TopicPartition {
-            topic: topic.to_owned(),
-            partition: PartitionIndex(partition.parse().map_err(|_| gone())?),
-        };
-        let offset: u64 =
-            letter.origin.rsplit('@').next().and_then(|index| index.parse().ok()).ok_or_else(gone)?;
-        let (records, _) = self.read_unacked(&tp, offset, &OffsetRanges::default(), deadline).await?;
-        // Compare the contents too, because a recreated topic has different records at the same offsets.
-        let is_same = |record: &OwnedRecord| {
-            let headers = original_headers(record).filter(|(name, _)| name != EXPIRES_AT_HEADER);
-            record.offset.0 == offset
-                && record.key == letter.record.key
-                && headers.eq(original_headers(&letter.record))
-        };
-        let record = records.into_iter().find(is_same).ok_or_else(gone)?;
-        Ok(record.value)
+        // A recreated topic has different records at the same offsets, and a forged letter can name any record.
+        let headers = original_headers(&record).filter(|(name, _)| name != EXPIRES_AT_HEADER);
+        let is_same = headers.eq(original_headers(&letter.record))
+            && record.key == letter.record.key
+            && (record.value == letter.record.value || lacks_value(letter));
+        Ok(is_same.then_some(record))
     }
 }
 
-/// The topic and partition named in a dead letter's origin header.
-fn parse_origin(letter: &DeadLetter) -> Result<(&str, &str), ApiError> {
-    let origin = letter.origin.rsplit_once('@').and_then(|(tp, _)| tp.rsplit_once('/'));
-    origin.ok_or_else(|| {
+fn missing_value_error(letter: &DeadLetter) -> ApiError {
+    let message = format!(
+        "dead letter {} does not contain the value, and the original record {} no longer exists",
+        letter.id, letter.origin
+    );
+    ApiError::new(ErrorCode::OffsetOutOfRange, message).hint("drop the dead letter")
+}
+
+/// The position in a dead letter's origin header.
+fn parse_origin(letter: &DeadLetter) -> Result<(TopicPartition, u64), ApiError> {
+    parse_position(&letter.origin).ok_or_else(|| {
         ApiError::new(
             ErrorCode::Conflict,
             format!("dead letter {} has no valid header with the position of its original record", letter.id),

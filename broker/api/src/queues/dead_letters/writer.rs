@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use engine::metadata::feature_level;
 use engine::partition::Replica;
 use engine::queue::PendingDeadLetter;
 use engine::queue::QueueDefinition;
@@ -19,8 +20,10 @@ use super::letter::{
 };
 use crate::UnencodedRecord;
 use crate::queues::QueueLayer;
+use crate::queues::redelivery_headers::{DEAD_LETTER_IDENTITY_HEADER, RecordIdentity};
 use crate::queues::rejected_parts;
-use crate::queues::runtime::actor::partition_leader_state::read_offsets;
+use crate::queues::runtime::actor::log_reads::read_offsets;
+use crate::records::idempotency::IdempotencyKey;
 use crate::records::produce_types::EXPIRES_AT_HEADER;
 
 /// Bytes of source records that are read at a time for dead-lettering, and the number of dead letters written
@@ -100,14 +103,25 @@ async fn write_one(
     rejected_parts::move_to_headers(&api.records, topic, &mut letter);
     let epoch = if mutant::is_active(Mutant::DeadLettersRepeat) { replica.leader_epoch().0 } else { 0 };
     let key = format!("letter:{}:{}:{}:{seeks}:{epoch}", queue.id.0, replica.group(), dead.offset);
-    match api.records.write_internal_record(topic, None, letter.clone(), (&key, record)).await {
+    let level = api.access.deps().metadata.image().feature_level;
+    let key = match record {
+        Some(record) if queue.settings.is_webhook() && level >= feature_level::JOB_ACTIONS => {
+            let identity = RecordIdentity::new(&tp.topic, tp.partition, record);
+            let text = format!("{} {}", identity.position(), identity.timestamp_ms);
+            letter.headers.push(header(DEAD_LETTER_IDENTITY_HEADER, text));
+            IdempotencyKey::for_source(&key, record)?.with_trusted_headers()
+        }
+        Some(record) => IdempotencyKey::for_source(&key, record)?,
+        None => IdempotencyKey::new_internal(&key)?,
+    };
+    match api.records.write_internal_records(topic, None, vec![letter.clone()], &key).await {
         // The record was compressed, or the dead-letter topic has a lower size limit than the source topic.
         // Omit the value; the origin header says where to find it.
         Err(error) if is_too_large(&error) && record.is_some() => {
             letter.value = None;
             letter.headers.retain(|(name, _)| name != rejected_parts::VALUE_HEADER);
             letter.headers.push(header(OMITTED_HEADER, "value".to_owned()));
-            api.records.write_internal_record(topic, None, letter, (&key, record)).await.map(drop)
+            api.records.write_internal_records(topic, None, vec![letter], &key).await.map(drop)
         }
         written => written.map(drop),
     }

@@ -9,7 +9,9 @@ use engine::runtime::{TaskScope, memory_limit};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+use crate::queues::rate_limiter::RateLimiter;
 use crate::queues::runtime::actor::command::{LocalLeaderPartition, QueueTaskHandle};
+use crate::queues::runtime::actor::filter_scanner::FilterScanners;
 use crate::queues::runtime::actor::partition_leader_state::BrokerReadAheadBudget;
 use crate::queues::share::ShareMemberTable;
 use crate::queues::webhook_pusher_interface::WebhookPusher;
@@ -23,6 +25,9 @@ pub(crate) struct QueueTaskRegistry {
     pub(crate) queue_tasks: Mutex<BTreeMap<QueueId, QueueTaskEntry>>,
     pub(crate) push_queues: watch::Sender<Arc<Vec<Arc<QueueDefinition>>>>,
     pub(crate) read_ahead: Arc<BrokerReadAheadBudget>,
+    pub(crate) filter_scanners: FilterScanners,
+    /// The limiters of the queues whose rate this broker coordinates.
+    pub(crate) rate_limiters: Mutex<BTreeMap<QueueId, RateLimiter>>,
     pub(crate) pusher: OnceLock<Arc<dyn WebhookPusher>>,
     pub(crate) tasks: OnceLock<TaskScope>,
     leader_rotation: AtomicU16,
@@ -46,6 +51,8 @@ impl Default for QueueTaskRegistry {
             read_ahead: Arc::new(BrokerReadAheadBudget::new(
                 memory_limit().fraction(16, MAX_READ_AHEAD_BYTES),
             )),
+            filter_scanners: FilterScanners::default(),
+            rate_limiters: Mutex::default(),
             pusher: OnceLock::new(),
             tasks: OnceLock::new(),
             leader_rotation: AtomicU16::new(0),

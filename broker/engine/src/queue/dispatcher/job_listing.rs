@@ -1,8 +1,8 @@
-//! Describes the records that have been delivered and are not finished, for operators.
+//! Describes the unfinished records for operators, and ends their backoff on request.
 
 use super::QueueDispatcher;
 use super::unacked_record::{BlockedRecordAckState, RecordDeliveryState};
-use crate::queue::{JobState, JobStatus};
+use crate::queue::{JobState, JobStatus, RecordRetryState};
 
 impl QueueDispatcher {
     /// The record's attempt count, state description, and due or lease expiry time. `None` if it is
@@ -26,6 +26,65 @@ impl QueueDispatcher {
             }
             RecordDeliveryState::Completing => (entry.attempts, "settled, commit pending", None),
         })
+    }
+
+    /// True if a worker holds the record.
+    #[must_use]
+    pub fn is_running(&self, offset: u64) -> bool {
+        let state = self.pending.get(&offset).map(|entry| entry.state);
+        matches!(state, Some(RecordDeliveryState::Leased { .. })) || self.unread_leases.contains_key(&offset)
+    }
+
+    /// True if the record's acknowledgement or dead letter is being written.
+    #[must_use]
+    pub fn is_completing(&self, offset: u64) -> bool {
+        self.acked_unread.contains(offset)
+            || self.pending.get(&offset).is_some_and(|entry| {
+                entry.state == RecordDeliveryState::Completing
+                    || entry.early_ack != BlockedRecordAckState::NotAcked
+            })
+    }
+
+    /// The records that have been read, and for which [`Self::is_completing`] is true.
+    pub fn completing_offsets(&self) -> impl Iterator<Item = u64> {
+        self.pending.keys().copied().filter(|offset| self.is_completing(*offset))
+    }
+
+    /// Makes a record due that waits for its backoff. Returns the retry state to write to the ack state.
+    pub fn end_backoff(&mut self, offset: u64, now_ms: i64) -> Option<RecordRetryState> {
+        if let Some(unread) = self.retries.get_mut(&offset).filter(|retry| retry.due_ms > now_ms) {
+            unread.due_ms = 0;
+            return Some(*unread);
+        }
+        let entry = self.pending.get_mut(&offset)?;
+        let retry = RecordRetryState {
+            attempts: entry.attempts,
+            failures: entry.failures,
+            due_ms: 0,
+            rejected: entry.rejected,
+        };
+        match entry.state {
+            RecordDeliveryState::Blocked(due_ms) if due_ms > now_ms => {
+                entry.state = RecordDeliveryState::Blocked(now_ms)
+            }
+            RecordDeliveryState::Delayed(_) => {
+                self.remove_from_index(offset);
+                self.schedule(offset, now_ms, now_ms);
+            }
+            _ => return None,
+        }
+        Some(retry)
+    }
+
+    /// An upper bound on the records that can be leased now, including those that follow another with their key.
+    #[must_use]
+    pub fn max_deliverable(&self) -> usize {
+        self.pending.len().saturating_sub(self.leased.len() + self.delayed.len()).max(self.ready.len())
+    }
+
+    /// The number of failed deliveries of each ready record, in the order of delivery.
+    pub fn ready_failures(&self) -> impl Iterator<Item = u32> {
+        self.ready.iter().map(|offset| self.failures(*offset))
     }
 
     /// The running and retrying records from offset `from` on, in offset order.

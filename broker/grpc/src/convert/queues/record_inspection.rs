@@ -27,8 +27,18 @@ pub(crate) fn dead_letters_response(page: DeadLetterListing) -> pb::ListDeadLett
 }
 
 fn dead_letter(dead_letter: DeadLetter) -> pb::DeadLetter {
-    let DeadLetter { id, topic_partition: _, record, reason, attempts, error, origin, queue, time_ms } =
-        dead_letter;
+    let DeadLetter {
+        id,
+        topic_partition: _,
+        record,
+        reason,
+        attempts,
+        error,
+        origin,
+        queue,
+        time_ms,
+        identity: _,
+    } = dead_letter;
     let record = Some(pb::StoredRecord::from(record));
     pb::DeadLetter { id, record, reason, attempts, error, origin, queue, time_ms }
 }

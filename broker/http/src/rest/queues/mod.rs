@@ -39,8 +39,15 @@ pub(crate) const LIST_PARAMETERS: &[ParameterSpec] = &[
     ParameterSpec::text("after", "Pagination cursor: the `next` value of the previous response"),
 ];
 
+const QUEUE_LIST_PARAMETERS: &[ParameterSpec] = &[
+    LIST_PARAMETERS[0],
+    LIST_PARAMETERS[1],
+    LIST_PARAMETERS[2],
+    ParameterSpec::flag("workers_only", "Omit webhook subscriptions and routes"),
+];
+
 operations! {
-    "GET /api/v1/queues" "List queues" => new(list), parameters(LIST_PARAMETERS);
+    "GET /api/v1/queues" "List queues" => new(list), parameters(QUEUE_LIST_PARAMETERS);
     "POST /api/v1/queues" "Create a queue"
         => with_json_body(|req, new: NewQueue| create(req, new.name.clone(), new.try_into())),
         succeeds_with(StatusCode::CREATED);
@@ -131,7 +138,11 @@ pub(crate) async fn list_page(
     push_only: bool,
 ) -> Result<(Vec<QueueDocument>, Option<String>), HttpProblem> {
     let filter = req.query.text("name").unwrap_or_default().to_owned();
-    let queues = req.api.queues.list_queues(&req.context, ListQueuesRequest { filter, push_only }).await?;
+    let mut queues =
+        req.api.queues.list_queues(&req.context, ListQueuesRequest { filter, push_only }).await?;
+    if !push_only && req.query.flag("workers_only") {
+        queues.retain(|entry| entry.queue.settings.push.is_none());
+    }
     let (queues, next) = req.query.paginate(DEFAULT_PAGE_SIZE, queues, |entry| &entry.queue.name.0);
     let described = queues.into_iter().map(|entry| async {
         let detailed = req.api.queues.describe_queue(&req.context, entry.queue.name.0.clone()).await;

@@ -11,6 +11,7 @@ use wire::api_error::ApiError;
 use wire::ids::{PartitionIndex, TopicId, TopicIdPartition, TopicPartition};
 use wire::worker_status::WorkerStatus;
 
+use crate::queues::job_action_types::{JobAction, JobOutcome};
 use crate::queues::lease_token::LeaseToken;
 use crate::queues::request_response_types::{QueuePartitionStatus, RequestedSettlement};
 use crate::queues::runtime::actor::delivered_records::DeliveredPartitionRecords;
@@ -27,6 +28,8 @@ pub(crate) enum QueueCommand {
     ReceiveWithStatus(PendingReceive, WorkerStatus, oneshot::Sender<u32>),
     /// Lists the running and retrying records of each local partition.
     ListJobs(JobQuery, oneshot::Sender<Vec<PartitionJobs>>),
+    /// Retries or cancels jobs.
+    ChangeJobs(JobChange),
     /// Notifies the sender when records are ready for delivery.
     NotifyReady(oneshot::Sender<()>),
     /// Applies settlements (acknowledge, release, nack, extend or reject) from workers.
@@ -76,7 +79,26 @@ pub(crate) struct JobQuery {
     pub(crate) limit: usize,
 }
 
-pub(crate) type PartitionJobs = (TopicPartition, Arc<Replica>, Vec<JobStatus>);
+/// One partition's part of a job listing.
+pub(crate) struct PartitionJobs {
+    pub(crate) topic_partition: TopicPartition,
+    pub(crate) replica: Arc<Replica>,
+    pub(crate) jobs: Vec<JobStatus>,
+    /// The number of all jobs in each state.
+    pub(crate) counts: BTreeMap<&'static str, u64>,
+    /// In a listing of waiting jobs, the offsets that are finished, delivered or on an earlier page.
+    pub(crate) not_waiting: Option<OffsetRanges>,
+}
+
+/// A request to retry or cancel jobs of one partition.
+pub(crate) struct JobChange {
+    pub(crate) partition: TopicIdPartition,
+    pub(crate) offsets: Vec<u64>,
+    pub(crate) action: JobAction,
+    pub(crate) outcomes: oneshot::Sender<Vec<JobOutcome>>,
+    /// Gets the result of the write, or is dropped if there is nothing to write.
+    pub(crate) written: ItemResultsSender,
+}
 
 /// A worker's pending request for records.
 pub(crate) struct PendingReceive {

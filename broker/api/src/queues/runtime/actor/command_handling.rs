@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use engine::queue::{AckChange, AckState, Filter, OffsetRanges, QueueDefinition, QueueDispatcher};
+use engine::queue::{AckChange, AckState, OffsetRanges, QueueDefinition, QueueDispatcher};
 use mutant::Mutant;
 use tokio::time::Instant;
 use wire::api_error::ApiError;
@@ -11,7 +11,9 @@ use wire::error_code::ErrorCode;
 use wire::ids::{TopicIdPartition, TopicPartition};
 
 use super::QueueTask;
+use super::rate_permits::RatePermits;
 use crate::queues::lease_token::LeaseToken;
+use crate::queues::record_selector::RecordSelector;
 use crate::queues::request_response_types::{QueuePartitionStatus, RequestedSettlement};
 use crate::queues::runtime::actor::command::{
     DelayedRecordDueEntry, LocalLeaderPartition, QueueCommand, QueueStatusByPartition,
@@ -37,6 +39,7 @@ impl QueueTask {
                 self.instruct_worker(waiter, &status, isolation)
             }
             QueueCommand::ListJobs(query, reply) => drop(reply.send(self.list_jobs(&query))),
+            QueueCommand::ChangeJobs(change) => self.change_jobs(change),
             QueueCommand::NotifyReady(reply) => {
                 self.last_wait = Some(Instant::now());
                 self.last_request = Instant::now();
@@ -146,12 +149,17 @@ impl QueueTask {
     }
 
     pub(super) fn update_settings(&mut self, queue: Arc<QueueDefinition>) {
-        // The filter was validated when it was set.
-        self.filter = queue.settings.filter.as_deref().and_then(|text| Filter::parse(text).ok());
+        self.selector = Arc::new(RecordSelector::new(&queue));
+        self.partitions.values_mut().for_each(QueuePartitionLeaderState::end_filter_watch);
+        let rate = queue.settings.rate_limit();
+        if self.permits.as_ref().map(|permits| permits.rate) != rate {
+            self.permits = rate.map(RatePermits::new);
+        }
         let now_ms = self.update_time();
         let dispatchers = self.partitions.values_mut().filter_map(|partition| partition.dispatcher.as_mut());
         for dispatcher in dispatchers {
             dispatcher.set_max_attempts(queue.settings.max_attempts);
+            dispatcher.set_crash_backoff(queue.settings.backoff);
             if should_retry_now(&self.queue, &queue) {
                 dispatcher.retry_now(now_ms);
             }
@@ -187,7 +195,6 @@ impl QueueTask {
         // Settle in offset order, because the outcome of a record affects later records with the same key.
         settlements.sort_by_key(|(_, (lease, _))| lease.first);
         for (index, (lease, outcome)) in settlements {
-            self.last_attempts.record_settlement(lease.number, &outcome);
             let response = PendingItemResult { collector: collector.clone(), index };
             match self.partitions.values_mut().find(|partition| partition.matches(&lease.topic_partition)) {
                 None => response.complete(Err(not_leader_error())),
@@ -237,13 +244,21 @@ impl QueueTask {
 
     fn statuses(&self, with_acked: bool) -> QueueStatusByPartition {
         let has_waiting_workers = self.has_waiting_workers();
+        let is_rate_limited = self.permits.as_ref().is_some_and(RatePermits::has_delayed_recently);
         let image = self.api.access.deps().metadata.image();
         let status_of = |partition: &QueuePartitionLeaderState| {
             let last_stable_offset = partition.replica.last_stable_offset().0;
+            // A backup or mirror copies only stored acknowledgements.
+            let skipped = if with_acked { 0..0 } else { partition.skipped_offsets() };
             let read = |state: &AckState| {
                 let acked = if with_acked { state.done.clone() } else { OffsetRanges::default() };
-                let backlog = state.backlog_until(last_stable_offset, image.offset_gaps(partition.id));
-                (state.floor, backlog, state.retries.len(), acked)
+                let gaps = image.offset_gaps(partition.id);
+                let unwritten = (skipped.start.max(state.floor), skipped.end.min(last_stable_offset));
+                let backlog = state
+                    .backlog_until(last_stable_offset, gaps)
+                    .saturating_sub(state.done.count_missing(unwritten, gaps));
+                let floor = if skipped.contains(&state.floor) { unwritten.1 } else { state.floor };
+                (floor, backlog, state.retries.len(), acked)
             };
             let state = partition.replica.with_ack_state(self.queue.id, read);
             let is_initialized = state.is_some();
@@ -263,7 +278,8 @@ impl QueueTask {
                 lost_ms: partition.dispatcher.as_ref().map_or(0, QueueDispatcher::lost_ms),
                 is_initialized,
                 suspects: partition.dispatcher.as_ref().map_or(0, QueueDispatcher::suspect_count) as u64,
-                has_idle_workers: has_waiting_workers && !partition.can_lease(),
+                has_idle_workers: has_waiting_workers && !partition.can_lease() && !is_rate_limited,
+                is_rate_limited,
                 blocking: partition.dispatcher.as_ref().and_then(QueueDispatcher::blocking_record),
             };
             let tp = TopicPartition { topic: partition.topic.to_string(), partition: partition.id.partition };
@@ -294,10 +310,7 @@ fn schedule_backlog_error() -> ApiError {
 
 /// Acknowledges records without a lease, even if a worker holds them.
 fn force_ack(partition: &mut QueuePartitionLeaderState, offsets: Vec<u64>, response: PendingItemResult) {
-    for offset in offsets {
-        partition.dispatcher.iter_mut().for_each(|dispatcher| dispatcher.cancel(offset));
-        partition.outbox.acked.add(offset, offset + 1);
-    }
+    offsets.into_iter().for_each(|offset| partition.force_ack(offset));
     partition.outbox.responses.push(response);
 }
 

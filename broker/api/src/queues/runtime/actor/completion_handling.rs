@@ -14,8 +14,9 @@ use super::{QueueTask, lease_transfer, partition_io};
 use crate::queues::runtime::actor::io_completion::{
     InFlightAckStateWrite, QueueIoCompletion, UndeliveredReason, UndeliveredRecords,
 };
+use crate::queues::runtime::actor::log_reads::RecordsReadFromLog;
 use crate::queues::runtime::actor::partition_leader_state::{
-    LeaseTransferState, LoadedAckState, QueuePartitionLeaderState, RecordsReadFromLog,
+    LeaseTransferState, LoadedAckState, QueuePartitionLeaderState,
 };
 
 /// Backoff after an operation on a partition fails.
@@ -29,26 +30,13 @@ impl QueueTask {
     pub(super) fn handle_event(&mut self, event: QueueIoCompletion) {
         match event {
             QueueIoCompletion::Initialized(id, generation, state) => {
-                let policy = delivery_policy(&self.queue);
-                let Some(partition) = self.current_partition(id, generation) else { return };
-                partition.in_flight.initializing = false;
-                match state {
-                    Ok(LoadedAckState { ack_state: state, epoch }) => {
-                        (partition.epoch, partition.seeks) = (epoch, state.seeks);
-                        let issued = partition.replica.last_lease.load(Ordering::Relaxed);
-                        let last_lease = issued.max(u64::from(epoch.0) << 32);
-                        let mut dispatcher = QueueDispatcher::new(&state, policy, last_lease);
-                        // Cancellations that are still in the outbox are not in the ack state yet, so apply
-                        // them to the new dispatcher.
-                        partition.outbox.acked.iter().for_each(|range| dispatcher.cancel_unread(range));
-                        partition.dispatcher = Some(dispatcher);
-                        (partition.has_ack_state, partition.init_failed) = (true, false);
-                    }
-                    Err(error) => {
-                        partition.init_failed = true;
-                        partition.fail_deferred(&error);
-                        back_off(partition, &error);
-                    }
+                self.on_initialized(id, generation, state)
+            }
+            // The task checks its watches whenever it wakes up.
+            QueueIoCompletion::FilterWatchEnded => {}
+            QueueIoCompletion::PermitsReserved(rate, result) => {
+                if let Some(permits) = self.permits.as_mut().filter(|permits| permits.rate == rate) {
+                    permits.on_response(result.ok());
                 }
             }
             QueueIoCompletion::Read(id, generation, chunk) => self.on_chunk_read(id, generation, chunk),
@@ -92,6 +80,37 @@ impl QueueTask {
                 if let Some(partition) = self.partitions.get_mut(&id) {
                     partition.lease_transfer = LeaseTransferState::Unsubscribed;
                 }
+            }
+        }
+    }
+
+    fn on_initialized(
+        &mut self,
+        id: TopicIdPartition,
+        generation: u64,
+        state: Result<LoadedAckState, ApiError>,
+    ) {
+        let (policy, backoff) = (delivery_policy(&self.queue), self.queue.settings.backoff);
+        let Some(partition) = self.current_partition(id, generation) else { return };
+        partition.in_flight.initializing = false;
+        match state {
+            Ok(LoadedAckState { ack_state: mut state, epoch }) => {
+                (partition.epoch, partition.seeks) = (epoch, state.seeks);
+                let issued = partition.replica.last_lease.load(Ordering::Relaxed);
+                let last_lease = issued.max(u64::from(epoch.0) << 32);
+                // Retries and cancellations that are still in the outbox are not in the ack state yet, so apply
+                // them to the new dispatcher.
+                state.retries.extend(&partition.outbox.retries);
+                let mut dispatcher = QueueDispatcher::new(&state, policy, last_lease);
+                dispatcher.set_crash_backoff(backoff);
+                partition.outbox.acked.iter().for_each(|range| dispatcher.cancel_unread(range));
+                partition.dispatcher = Some(dispatcher);
+                (partition.has_ack_state, partition.init_failed) = (true, false);
+            }
+            Err(error) => {
+                partition.init_failed = true;
+                partition.fail_deferred(&error);
+                back_off(partition, &error);
             }
         }
     }
@@ -198,17 +217,24 @@ impl QueueTask {
         chunk: Result<RecordsReadFromLog, ApiError>,
     ) {
         let now_ms = self.update_time();
-        let (queue, read_ahead) = (self.queue.clone(), self.read_ahead.clone());
-        let filter = self.filter.take();
-        if let Some(partition) = self.current_partition(id, generation) {
-            partition.in_flight.reading = false;
-            let result = chunk.map(|chunk| {
-                partition_io::add_chunk(partition, chunk, &queue, filter.as_ref(), now_ms, &read_ahead)
-            });
-            record_read_result(partition, result);
-            partition.update_budget(&read_ahead);
-        }
-        self.filter = filter;
+        let current = self.partitions.get_mut(&id).filter(|partition| partition.generation == generation);
+        let Some(partition) = current else { return };
+        partition.in_flight.reading = false;
+        let result = chunk.map(|chunk| {
+            let has_reached_end = chunk.has_reached_end;
+            partition_io::add_chunk(partition, chunk, &self.queue, &self.selector, now_ms, &self.read_ahead);
+            if has_reached_end {
+                partition_io::start_filter_watch(
+                    partition,
+                    &self.queue,
+                    &self.selector,
+                    &self.api,
+                    &self.ops,
+                );
+            }
+        });
+        record_read_result(partition, result);
+        partition.update_budget(&self.read_ahead);
     }
 }
 

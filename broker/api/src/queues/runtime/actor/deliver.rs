@@ -19,8 +19,9 @@ use crate::queues::runtime::actor::delivered_records::{DeliveredPartitionRecords
 use crate::queues::runtime::actor::io_completion::{
     QueueIoCompletion, UndeliveredReason, UndeliveredRecords,
 };
+use crate::queues::runtime::actor::log_reads::read_offsets;
 use crate::queues::runtime::actor::partition_leader_state::{
-    QueuePartitionLeaderState, SharedLeadershipCheck, not_leader_error, read_offsets,
+    QueuePartitionLeaderState, SharedLeadershipCheck, not_leader_error,
 };
 
 /// Leased records from one partition that are about to be sent to a worker.

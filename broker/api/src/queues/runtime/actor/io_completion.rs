@@ -5,12 +5,13 @@ use engine::queue::PendingDeadLetter;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use wire::api_error::ApiError;
+use wire::delivery_rate::DeliveryRate;
 use wire::ids::TopicIdPartition;
 
+use crate::queues::rate_limiter::PermitReservation;
 use crate::queues::runtime::actor::command::PendingReceive;
-use crate::queues::runtime::actor::partition_leader_state::{
-    LoadedAckState, PendingItemResult, RecordsReadFromLog,
-};
+use crate::queues::runtime::actor::log_reads::RecordsReadFromLog;
+use crate::queues::runtime::actor::partition_leader_state::{LoadedAckState, PendingItemResult};
 
 /// The operations that a queue task has in flight.
 pub(crate) type InFlightOps = FuturesUnordered<BoxFuture<'static, QueueIoCompletion>>;
@@ -21,6 +22,10 @@ pub(crate) enum QueueIoCompletion {
     Initialized(TopicIdPartition, u64, Result<LoadedAckState, ApiError>),
     Read(TopicIdPartition, u64, Result<RecordsReadFromLog, ApiError>),
     Readable(TopicIdPartition),
+    /// The filter scanner has stopped skipping records for a partition.
+    FilterWatchEnded,
+    /// The rate coordinator has responded to a request for this rate.
+    PermitsReserved(DeliveryRate, Result<PermitReservation, ApiError>),
     /// The wait for the download of a ready record ended.
     Downloaded(TopicIdPartition, u64, Result<(), ApiError>),
     AcksWritten(TopicIdPartition, u64, InFlightAckStateWrite, Result<(), ApiError>),

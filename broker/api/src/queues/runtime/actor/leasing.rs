@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use engine::metadata::feature_level;
 use engine::metadata::group_config::{GroupConfig, SHARE_MAX_RECORD_LOCKS};
-use engine::queue::{LeaseRequestOptions, WorkerInstruction};
+use engine::queue::{LeaseRequestOptions, QueueDispatcher, WorkerInstruction};
 use tokio::sync::oneshot;
 use wire::ids::TopicIdPartition;
 use wire::worker_status::WorkerStatus;
@@ -72,8 +72,12 @@ impl QueueTask {
         match self.workers.instruct(status, dispatchers, is_paused, now_ms) {
             WorkerInstruction::Receive => return self.handle_command(QueueCommand::Receive(waiter)),
             WorkerInstruction::Drain(isolate_ms) => _ = isolation.send(isolate_ms),
+            // An isolating worker does not wait, so one suspect may take its permit in advance.
+            WorkerInstruction::RunSuspect
+                if self.permits.as_ref().is_some_and(|permits| permits.has_debt) => {}
             WorkerInstruction::RunSuspect => {
                 if let Some((delivery, isolate_ms)) = self.lease_suspect(&waiter, status, now_ms) {
+                    self.permits.iter_mut().for_each(|permits| permits.consume(1));
                     _ = isolation.send(isolate_ms);
                     return self.ops.push(Box::pin(deliver(vec![delivery], waiter)));
                 }
@@ -113,22 +117,14 @@ impl QueueTask {
         let is_ready = QueuePartitionLeaderState::can_lease;
         // Share consumers that do not read the ready partitions keep their place in the order.
         let mut skipped = Vec::new();
-        while self.partitions.values().any(is_ready)
+        while self.available_permits() > 0
+            && self.partitions.values().any(is_ready)
             && let Some(waiter) = self.waiters.pop_front()
         {
             if waiter.reply.is_closed() {
                 continue;
             }
-            let (order, mut deliveries) = (self.rotate_partitions(), Vec::new());
-            if waiter.worker.is_none()
-                && waiter.share_partitions.is_none()
-                && self.last_attempts.take_precedence()
-            {
-                deliveries = self.lease_records(&waiter, &order, true, now_ms);
-            }
-            if deliveries.is_empty() {
-                deliveries = self.lease_records(&waiter, &order, false, now_ms);
-            }
+            let deliveries = self.lease_records(&waiter, now_ms);
             if deliveries.is_empty() {
                 skipped.push(waiter);
             } else {
@@ -140,25 +136,24 @@ impl QueueTask {
         while self.waiters.front().is_some_and(|waiter| waiter.reply.is_closed()) {
             self.waiters.pop_front();
         }
-        if !self.ready_watchers.is_empty() && self.partitions.values().any(is_ready) {
+        if !self.ready_watchers.is_empty()
+            && self.available_permits() > 0
+            && self.partitions.values().any(is_ready)
+        {
             // A send fails only if the watcher has disconnected, which is harmless.
             self.ready_watchers.drain(..).for_each(|watcher| _ = watcher.send(()));
         }
     }
 
-    fn lease_records(
-        &mut self,
-        waiter: &PendingReceive,
-        order: &[TopicIdPartition],
-        skips_last_attempts: bool,
-        now_ms: i64,
-    ) -> Vec<PendingLeasedDelivery> {
+    fn lease_records(&mut self, waiter: &PendingReceive, now_ms: i64) -> Vec<PendingLeasedDelivery> {
         let PendingReceive { mut max_records, max_bytes, in_order, .. } = *waiter;
         let lease_ms = waiter.lease_ms.unwrap_or(self.queue.settings.lease_ms);
         let level = self.api.access.deps().metadata.image().feature_level;
         let (mut deliveries, mut records, mut total_bytes) = (Vec::new(), 0, 0);
         let serves_clients = self.serves_clients();
-        for &id in order.iter().filter(|id| waiter.reads(id)) {
+        let (batch, mut batch_failures) = (self.records_per_permit(), None);
+        max_records = max_records.min(if batch > 1 { batch } else { self.available_permits() });
+        for id in self.rotate_partitions().into_iter().filter(|id| waiter.reads(id)) {
             if records >= max_records || total_bytes >= max_bytes {
                 break;
             }
@@ -170,7 +165,10 @@ impl QueueTask {
                 continue;
             };
             let mut limit = max_records - records;
-            if serves_clients && waiter.worker.is_none() && !skips_last_attempts {
+            if batch > 1 {
+                limit = limit.min(ready_for_request(dispatcher, batch, records, &mut batch_failures));
+            }
+            if serves_clients && waiter.worker.is_none() {
                 limit = dispatcher.ready_before_last_attempt(limit, now_ms);
             }
             if waiter.share_partitions.is_some() {
@@ -191,7 +189,6 @@ impl QueueTask {
             };
             let leased = match &waiter.worker {
                 Some(worker) => dispatcher.lease_to_worker(worker, remaining, now_ms),
-                None if skips_last_attempts => dispatcher.lease_without_last_attempts(remaining, now_ms),
                 None => dispatcher.lease_records(remaining, now_ms),
             };
             partition.replica.last_lease.fetch_max(dispatcher.last_lease(), Ordering::Relaxed);
@@ -201,12 +198,27 @@ impl QueueTask {
             }
             if is_alone {
                 max_records = 1;
-                self.last_attempts.record_delivery(leased[0].lease);
             }
             records += leased.len();
             total_bytes += leased.iter().map(|record| record.bytes).sum::<usize>();
             deliveries.push(PendingLeasedDelivery::new(partition, self.queue.id, level, leased));
         }
+        if let Some(permits) = &mut self.permits {
+            permits.consume(records.div_ceil(batch));
+        }
         deliveries
     }
+}
+
+/// How many ready records fit into a subscription's request that has `used` records. A request holds only records with
+/// the same number of `failures`, and each failure halves its size.
+fn ready_for_request(
+    dispatcher: &QueueDispatcher,
+    batch: usize,
+    used: usize,
+    failures: &mut Option<u32>,
+) -> usize {
+    let failures = *failures.get_or_insert_with(|| dispatcher.ready_failures().next().unwrap_or(0));
+    let free = batch.checked_shr(failures).unwrap_or(0).saturating_sub(used);
+    dispatcher.ready_failures().take(free).position(|other| other != failures).unwrap_or(free)
 }

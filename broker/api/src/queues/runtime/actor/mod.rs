@@ -10,13 +10,17 @@ mod command_handling;
 mod completion_handling;
 pub(crate) mod deliver;
 pub(crate) mod delivered_records;
+pub(crate) mod filter_scanner;
 pub(crate) mod io_completion;
+mod job_changes;
 pub(crate) mod job_listing;
-mod last_attempt_throttle;
 mod lease_transfer;
 mod leasing;
+pub(crate) mod log_reads;
 pub(crate) mod partition_io;
 pub(crate) mod partition_leader_state;
+mod rate_limiting;
+mod rate_permits;
 pub(crate) mod settle;
 pub(crate) mod supervisor;
 
@@ -26,7 +30,7 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
 use engine::metadata::feature_level;
-use engine::queue::{Filter, QueueDefinition, QueueDispatcher, WorkerRegistry};
+use engine::queue::{QueueDefinition, QueueDispatcher, WorkerRegistry};
 use engine::raft::ClusterTimeSample;
 use futures::StreamExt as _;
 use tokio::sync::{mpsc, oneshot};
@@ -34,7 +38,9 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use wire::ids::{TopicIdPartition, TopicPartition};
 
+use self::rate_permits::RatePermits;
 use crate::queues::QueueLayer;
+use crate::queues::record_selector::RecordSelector;
 use crate::queues::runtime::actor::command::{
     ListDelayedCommand, PendingReceive, QueueCommand, QueueTaskHandle,
 };
@@ -57,7 +63,9 @@ const CACHE_IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) struct QueueTask {
     api: QueueLayer,
     queue: Arc<QueueDefinition>,
-    filter: Option<Filter>,
+    selector: Arc<RecordSelector>,
+    /// Set if the queue has a rate limit.
+    permits: Option<RatePermits>,
     partitions: BTreeMap<TopicIdPartition, QueuePartitionLeaderState>,
     /// Source of dispatcher generation numbers.
     generations: Arc<AtomicU64>,
@@ -82,7 +90,6 @@ pub(crate) struct QueueTask {
     workers: WorkerRegistry,
     /// Shared with the [`QueueTaskHandle`].
     stalled_since_ms: Arc<AtomicI64>,
-    last_attempts: last_attempt_throttle::LastAttemptThrottle,
     /// Number of dead letters that this task has written.
     dead_lettered: u64,
     /// Number of records that this task has discarded because the queue has no dead-letter topic.
@@ -104,7 +111,8 @@ impl QueueTask {
         let stalled_since_ms = Arc::new(AtomicI64::new(i64::MAX));
         let mut task = Self {
             api,
-            filter: None,
+            selector: Arc::new(RecordSelector::new(&queue)),
+            permits: None,
             partitions: BTreeMap::new(),
             generations: Arc::default(),
             writing: BTreeSet::new(),
@@ -121,7 +129,6 @@ impl QueueTask {
             last_wait: None,
             workers: WorkerRegistry::default(),
             stalled_since_ms: stalled_since_ms.clone(),
-            last_attempts: last_attempt_throttle::LastAttemptThrottle::default(),
             dead_lettered: 0,
             discarded: 0,
             jitter: u64::from(queue.id.0.as_fields().0),
@@ -161,18 +168,28 @@ impl QueueTask {
         });
     }
 
-    /// Gives each dispatcher the current lease limit and log start offset.
+    /// Gives each dispatcher the current lease limit, log start offset and position of the filter scanner.
     fn update_dispatcher_bounds(&mut self, now_ms: i64) {
         let max_leased = self.max_leased();
         let image = self.api.access.deps().metadata.image();
+        // Only a read of its own tells the task that the log has no record for such a request.
+        let needs_read =
+            self.queue.settings.push.is_some() && self.waiters.iter().any(|waiter| waiter.no_wait);
         for partition in self.partitions.values_mut() {
+            let must_read =
+                needs_read && partition.skipped_offsets().end < partition.replica.last_stable_offset().0;
+            if partition.filter_watch.as_ref().is_some_and(|watch| must_read || watch.ended().is_cancelled())
+            {
+                partition.end_filter_watch();
+            }
+            let log_start = partition.replica.log_start().0;
             if let Some(dispatcher) = &mut partition.dispatcher {
+                partition
+                    .filter_watch
+                    .iter()
+                    .for_each(|watch| dispatcher.advance_to(watch.skipped_offsets().end));
                 dispatcher.set_max_leased(max_leased);
-                dispatcher.truncate_before(
-                    partition.replica.log_start().0,
-                    image.offset_gaps(partition.id),
-                    now_ms,
-                );
+                dispatcher.truncate_before(log_start, image.offset_gaps(partition.id), now_ms);
             }
         }
     }
@@ -199,10 +216,12 @@ impl QueueTask {
             && self.cancels.is_empty();
         let is_paused = self.queue.settings.paused.is_some();
         if !is_paused {
-            self.serve_waiters(now_ms);
+            self.serve_within_rate(now_ms);
         }
         if self.waiters.iter().any(|waiter| waiter.no_wait) {
-            self.finish_no_wait_requests(is_paused);
+            self.finish_no_wait_requests(
+                is_paused || self.permits.as_ref().is_some_and(RatePermits::is_delayed),
+            );
         }
         if !self.delayed_queries.is_empty() && self.partitions.values().all(is_caught_up) {
             for ListDelayedCommand { from, limit, reply } in std::mem::take(&mut self.delayed_queries) {
@@ -215,10 +234,18 @@ impl QueueTask {
                 .filter_map(|partition| partition.dispatcher.as_mut())
                 .for_each(QueueDispatcher::clear_cache);
         }
-        let now = Instant::now();
+        self.start_operations(is_idle, now_ms);
+    }
+
+    /// Starts the reads and writes that each partition needs. An idle task has no request that waits for records.
+    fn start_operations(&mut self, is_idle: bool, now_ms: i64) {
+        let (now, is_paused) = (Instant::now(), self.queue.settings.paused.is_some());
         let level = self.api.access.deps().metadata.image().feature_level;
         self.postpone_leader_balancing(level);
         let (id, ops, version) = (self.queue.id, &self.ops, self.api.metadata_version());
+        // While its endpoint is down, a subscription must not count the records of other customers as its backlog.
+        let wants_records =
+            !is_idle || self.queue.settings.push.is_some() && self.queue.settings.filter.is_some();
         let transfers_leases = self.serves_clients() && level >= feature_level::LEASE_TRANSFER;
         for partition in self.partitions.values_mut() {
             partition.update_budget(&self.read_ahead);
@@ -255,17 +282,21 @@ impl QueueTask {
             // Records that a filter skips would keep refilling the outbox, for which a transfer waits.
             let is_suspended =
                 is_paused || partition.replica.is_restoring() || partition.lease_transfer.is_active();
-            if !partition.can_settle() || !is_idle && !is_suspended {
+            if !partition.can_settle() || wants_records && !is_suspended {
+                if is_at_log_end(partition) {
+                    partition_io::start_filter_watch(partition, &self.queue, &self.selector, &self.api, ops);
+                }
                 partition_io::start_read(partition, ops);
             }
         }
     }
 
     /// Responds to the requests that do not wait, unless a partition is about to have records for them. Records that
-    /// remote storage withholds are reported as an error, because an empty response means that the queue is drained.
-    fn finish_no_wait_requests(&mut self, is_paused: bool) {
+    /// remote storage withholds are reported as an error, because an empty response means that the queue is drained,
+    /// paused or at its rate limit.
+    fn finish_no_wait_requests(&mut self, is_suspended: bool) {
         let busy: Vec<_> =
-            self.partitions.values().filter(|partition| !is_paused && !is_exhausted(partition)).collect();
+            self.partitions.values().filter(|partition| !is_suspended && !is_exhausted(partition)).collect();
         for waiter in std::mem::take(&mut self.waiters) {
             let awaited = busy.iter().filter(|partition| waiter.reads(&partition.id));
             let errors: Option<Vec<_>> = awaited.map(|partition| partition.recent_remote_error()).collect();
@@ -296,7 +327,12 @@ impl QueueTask {
             has_cache.then(|| (self.last_request + CACHE_IDLE_TIMEOUT).max(now + CACHE_IDLE_TIMEOUT / 5));
         let is_restoring = self.partitions.values().any(|partition| partition.replica.is_restoring());
         let restore_poll = is_restoring.then(|| now + RESTORE_POLL_INTERVAL);
-        [event, backoff, cache_expiry, restore_poll].into_iter().flatten().min()
+        let permits = self
+            .permits
+            .as_ref()
+            .filter(|_| self.queue.settings.paused.is_none())
+            .and_then(RatePermits::next_start);
+        [event, backoff, cache_expiry, restore_poll, permits].into_iter().flatten().min()
     }
 }
 
@@ -305,6 +341,17 @@ fn is_exhausted(partition: &QueuePartitionLeaderState) -> bool {
     partition.replica.is_restoring()
         || is_caught_up(partition)
             && partition.dispatcher.as_ref().is_none_or(|dispatcher| !dispatcher.is_ready())
+}
+
+/// True if the dispatcher has read the whole log, and does not wait for new records yet.
+fn is_at_log_end(partition: &QueuePartitionLeaderState) -> bool {
+    let is_waiting =
+        partition.filter_watch.is_some() || partition.in_flight.reading || partition.in_flight.watching_log;
+    !is_waiting
+        && partition
+            .dispatcher
+            .as_ref()
+            .is_some_and(|dispatcher| dispatcher.next_offset() >= partition.replica.last_stable_offset().0)
 }
 
 /// True if the dispatcher has read everything that it currently can.

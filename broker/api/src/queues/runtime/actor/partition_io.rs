@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use engine::partition::{Isolation, Replica, slow_download_error};
 use engine::queue::{
-    AckChange, DispatcherInputRecord, Filter, OffsetRanges, PendingDeadLetter, QueueDefinition,
-    QueueDispatcher, QueueId, QueueStartPosition, key_hash,
+    AckChange, DispatcherInputRecord, OffsetRanges, PendingDeadLetter, QueueDefinition, QueueDispatcher,
+    QueueId, QueueStartPosition, key_hash,
 };
 use engine::raft::ClusterTimeSample;
 use futures::future::OptionFuture;
@@ -19,10 +19,11 @@ use wire::error_code::ErrorCode;
 use wire::ids::{Offset, TopicIdPartition, TopicPartition};
 use wire::record::OwnedRecord;
 
+use crate::queues::record_selector::RecordSelector;
 use crate::queues::runtime::actor::io_completion::{InFlightAckStateWrite, InFlightOps, QueueIoCompletion};
+use crate::queues::runtime::actor::log_reads::{RecordsReadFromLog, read_chunk};
 use crate::queues::runtime::actor::partition_leader_state::{
-    BrokerReadAheadBudget, LoadedAckState, QueuePartitionLeaderState, RecordsReadFromLog, not_leader_error,
-    read_chunk,
+    BrokerReadAheadBudget, LoadedAckState, QueuePartitionLeaderState, not_leader_error,
 };
 use crate::queues::runtime::delayed_record_delivery;
 use crate::queues::{QueueLayer, dead_letters};
@@ -92,12 +93,12 @@ async fn load_ack_state(
     }
 }
 
-/// Adds a chunk of records to the dispatcher. Records that do not match the filter are acknowledged.
+/// Adds a chunk of records to the dispatcher. Records that the queue does not select are acknowledged.
 pub(crate) fn add_chunk(
     partition: &mut QueuePartitionLeaderState,
     chunk: RecordsReadFromLog,
     queue: &QueueDefinition,
-    filter: Option<&Filter>,
+    selector: &RecordSelector,
     now_ms: i64,
     budget: &BrokerReadAheadBudget,
 ) {
@@ -111,7 +112,7 @@ pub(crate) fn add_chunk(
         if !dispatcher.needs_record(offset) {
             continue;
         }
-        if filter.is_some_and(|filter| !filter.matches(record.key.as_deref(), &record.headers)) {
+        if !selector.selects(&record) {
             partition.outbox.acked.add(offset, offset + 1);
             dispatcher.advance_to(offset + 1);
             continue;
@@ -174,7 +175,7 @@ pub(crate) fn start_read(partition: &mut QueuePartitionLeaderState, ops: &InFlig
     let Some(from) = partition.dispatcher.as_ref().and_then(QueueDispatcher::next_read_offset) else {
         return;
     };
-    if partition.in_flight.reading {
+    if partition.in_flight.reading || partition.filter_watch.is_some() {
         return;
     }
     let (id, generation, replica) = (partition.id, partition.generation, partition.replica.clone());
@@ -200,6 +201,38 @@ pub(crate) fn start_read(partition: &mut QueuePartitionLeaderState, ops: &InFlig
             QueueIoCompletion::Readable(id)
         }));
     }
+}
+
+/// Leaves the next reads of a filtered subscription to the partition's scanner. The dispatcher must be at or near the
+/// end of the log, because the scanner's other subscriptions wait while it reads older records.
+pub(crate) fn start_filter_watch(
+    partition: &mut QueuePartitionLeaderState,
+    queue: &QueueDefinition,
+    selector: &Arc<RecordSelector>,
+    api: &QueueLayer,
+    ops: &InFlightOps,
+) {
+    let settings = &queue.settings;
+    if settings.push.is_none()
+        || settings.filter.is_none()
+        || settings.paused.is_some()
+        || partition.replica.is_restoring()
+    {
+        return;
+    }
+    let (Some(dispatcher), Some(tasks)) = (&partition.dispatcher, api.registry.tasks()) else { return };
+    let start = || api.registry.filter_scanners.get_or_start(&partition.replica, tasks);
+    let watch = partition.filter_scanner.get_or_insert_with(start).watch(
+        queue.id,
+        selector.clone(),
+        dispatcher.next_offset(),
+    );
+    let ended = watch.ended().clone();
+    partition.filter_watch = Some(watch);
+    ops.push(Box::pin(async move {
+        ended.cancelled().await;
+        QueueIoCompletion::FilterWatchEnded
+    }));
 }
 
 /// Suspends leasing until the remote record at `offset` is downloaded. A lease that waited for the download could
@@ -258,7 +291,11 @@ pub(crate) fn flush_outbox(
         partition.reset_dispatcher(&error);
     }
     let (id, generation, replica) = (partition.id, partition.generation, partition.replica.clone());
+    let scanner = partition.filter_scanner.clone().filter(|_| has_overrides);
     ops.push(Box::pin(async move {
+        if let Some(scanner) = scanner {
+            scanner.wait_for_write().await;
+        }
         let result = replica.propose_ack_changes(&changes, Instant::now() + ACK_STATE_TIMEOUT).await;
         QueueIoCompletion::AcksWritten(id, generation, written, result)
     }));

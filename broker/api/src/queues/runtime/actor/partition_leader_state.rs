@@ -2,14 +2,14 @@
 //! its ack state.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use engine::partition::{Isolation, Replica};
+use engine::partition::Replica;
 use engine::queue::{
-    AckChange, AckState, DispatcherInputRecord, OffsetRanges, PendingDeadLetter, QueueDispatcher, QueueId,
-    RecordRetryState,
+    AckChange, AckState, OffsetRanges, PendingDeadLetter, QueueDispatcher, QueueId, RecordRetryState,
 };
 use mutant::Mutant;
 use tokio::sync::{OwnedRwLockReadGuard, oneshot};
@@ -17,9 +17,9 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
-use wire::ids::{LeaderEpoch, Offset, TopicIdPartition, TopicPartition};
-use wire::record::{BatchHeader, OwnedRecord, decode_records};
+use wire::ids::{LeaderEpoch, TopicIdPartition, TopicPartition};
 
+use super::filter_scanner::{FilterScannerHandle, FilterWatch};
 use crate::queues::lease_token::LeaseToken;
 use crate::queues::request_response_types::RequestedSettlement;
 
@@ -27,12 +27,6 @@ use crate::queues::request_response_types::RequestedSettlement;
 const LEADER_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long an error of remote storage is reported to workers. A retry ends within this time.
 const REMOTE_ERROR_LIFETIME: Duration = Duration::from_secs(3);
-/// Maximum number of bytes per read from the log.
-const MAX_READ_BYTES: usize = 512 << 10;
-/// Maximum decompressed size of one batch. Equal to the limit for producers.
-const MAX_DECOMPRESSED_BATCH_BYTES: usize = wire::limits::INFLATED_BYTES_MAX;
-/// A read stops decoding further batches once it has decompressed this many bytes.
-const MAX_DECOMPRESSED_READ_BYTES: usize = 16 << 20;
 
 /// One partition of a queue that this broker leads.
 pub(crate) struct QueuePartitionLeaderState {
@@ -64,6 +58,10 @@ pub(crate) struct QueuePartitionLeaderState {
     /// The error of the latest read and its time, if remote storage caused it. Unlike a backoff, it delays only reads.
     pub(crate) remote_error: Option<(ApiError, Instant)>,
     pub(crate) outbox: BufferedAckChanges,
+    /// Set once the queue has used the partition's scanner.
+    pub(crate) filter_scanner: Option<Arc<FilterScannerHandle>>,
+    /// Set while the scanner reads the log instead of this task.
+    pub(crate) filter_watch: Option<FilterWatch>,
     pub(crate) dead_letters: VecDeque<PendingDeadLetter>,
     pub(crate) lease_transfer: LeaseTransferState,
     /// Postpones leader balancing while workers hold leases that cannot be transferred.
@@ -124,6 +122,26 @@ impl QueuePartitionLeaderState {
             .as_ref()
             .filter(|(_, at)| at.elapsed() < REMOTE_ERROR_LIFETIME)
             .map(|(error, _)| error)
+    }
+
+    /// The offsets that the scanner has skipped, which may not be in the ack state yet.
+    pub(crate) fn skipped_offsets(&self) -> Range<u64> {
+        self.filter_watch.as_ref().map_or(0..0, FilterWatch::skipped_offsets)
+    }
+
+    /// Takes over from the scanner, and acknowledges the records that it has skipped.
+    pub(crate) fn end_filter_watch(&mut self) {
+        if let Some((watch, dispatcher)) = self.filter_watch.take().zip(self.dispatcher.as_mut()) {
+            let unwritten = watch.end();
+            self.outbox.acked.add(unwritten.start, unwritten.end);
+            dispatcher.advance_to(unwritten.end);
+        }
+    }
+
+    /// Acknowledges a record without a lease, even if a worker holds it.
+    pub(crate) fn force_ack(&mut self, offset: u64) {
+        self.dispatcher.iter_mut().for_each(|dispatcher| dispatcher.cancel(offset));
+        self.outbox.acked.add(offset, offset + 1);
     }
 
     /// True if the offset is in the log and is not acknowledged.
@@ -343,6 +361,8 @@ impl QueuePartitionLeaderState {
             dlq_backoff_until: None,
             remote_error: None,
             outbox: BufferedAckChanges::default(),
+            filter_scanner: None,
+            filter_watch: None,
             dead_letters: VecDeque::new(),
             lease_transfer: LeaseTransferState::default(),
             balancing_guard: None,
@@ -361,7 +381,7 @@ impl QueuePartitionLeaderState {
 
     /// Discards the dispatcher because the ack state is uncertain, and fails the buffered changes.
     pub(crate) fn reset_dispatcher(&mut self, error: &ApiError) {
-        self.dispatcher = None;
+        (self.dispatcher, self.filter_watch) = (None, None);
         self.generation = self.generations.fetch_add(1, Ordering::Relaxed);
         // In-flight operations belong to the old dispatcher, except for the log watch.
         self.in_flight = PartitionOpsInFlight {
@@ -389,85 +409,4 @@ impl QueuePartitionLeaderState {
 pub(crate) fn not_leader_error() -> ApiError {
     ApiError::new(ErrorCode::NotLeader, "this broker is no longer the leader of the partition")
         .retry_after_ms(50)
-}
-
-/// Records read from the log, and the offset to read from next.
-pub(crate) struct RecordsReadFromLog {
-    pub(crate) records: Vec<OwnedRecord>,
-    pub(crate) next_offset: u64,
-}
-
-/// Reads committed records starting at `from`, or at the log start offset if retention has removed `from`.
-pub(crate) async fn read_chunk(
-    replica: &Replica,
-    from: u64,
-    remote_wait: Duration,
-) -> Result<RecordsReadFromLog, ApiError> {
-    read_selected_batches(replica, from, remote_wait, None).await
-}
-
-/// Like [`read_chunk`]. With ascending `wanted` offsets, it decodes only the batches that contain one of them.
-async fn read_selected_batches(
-    replica: &Replica,
-    from: u64,
-    remote_wait: Duration,
-    wanted: Option<&[u64]>,
-) -> Result<RecordsReadFromLog, ApiError> {
-    let from = from.max(replica.log_start().0);
-    let fetched =
-        replica.fetch_within(Offset(from), MAX_READ_BYTES, Isolation::Committed, remote_wait).await?;
-    let (mut records, mut decompressed, mut next_offset) = (Vec::new(), 0, from);
-    for batch in &fetched.batches {
-        if decompressed >= MAX_DECOMPRESSED_READ_BYTES {
-            break;
-        }
-        let header = BatchHeader::parse(batch)?;
-        next_offset = next_offset.max(header.next_offset().0);
-        let count_below = |wanted: &[u64], end| wanted.partition_point(|offset| *offset < end);
-        if wanted
-            .is_some_and(|wanted| count_below(wanted, header.base_offset) == count_below(wanted, next_offset))
-        {
-            continue;
-        }
-        let decoded = decode_records(batch, MAX_DECOMPRESSED_BATCH_BYTES).map_err(|error| {
-            ApiError::new(ErrorCode::StorageFault, "failed to decode the records of a queue")
-                .reason(error.to_string())
-        })?;
-        decompressed += decoded.iter().map(DispatcherInputRecord::size).sum::<usize>();
-        records.extend(decoded.into_iter().filter(|record| record.offset.0 >= from));
-    }
-    Ok(RecordsReadFromLog { records, next_offset })
-}
-
-/// Reads the records at the given ascending offsets, skipping those that no longer exist. Stops once it has
-/// read `max_bytes`, or at a later record that remote storage does not return within `remote_wait`.
-/// Also returns the number of offsets that it processed.
-pub(crate) async fn read_offsets(
-    replica: &Replica,
-    offsets: &[u64],
-    max_bytes: usize,
-    remote_wait: Duration,
-) -> Result<(Vec<Arc<OwnedRecord>>, usize), ApiError> {
-    let (mut found, mut bytes, mut scanned) = (Vec::new(), 0, 0);
-    while let Some(first) = offsets.get(scanned).filter(|_| found.is_empty() || bytes < max_bytes) {
-        let chunk = match read_selected_batches(replica, *first, remote_wait, Some(offsets)).await {
-            Err(error) if scanned > 0 && error.code == ErrorCode::RemoteStorageUnavailable => break,
-            chunk => chunk?,
-        };
-        // A chunk of only markers, aborted or compacted batches has no records, but later offsets may still exist.
-        if chunk.next_offset <= *first {
-            scanned = offsets.len();
-            break;
-        }
-        let end_index = offsets.partition_point(|offset| *offset < chunk.next_offset);
-        let in_chunk = &offsets[scanned..end_index];
-        for record in
-            chunk.records.into_iter().filter(|record| in_chunk.binary_search(&record.offset.0).is_ok())
-        {
-            bytes += DispatcherInputRecord::size(&record);
-            found.push(Arc::new(record));
-        }
-        scanned = end_index;
-    }
-    Ok((found, scanned))
 }

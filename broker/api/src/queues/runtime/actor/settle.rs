@@ -10,7 +10,7 @@ use crate::queues::runtime::actor::partition_leader_state::{QueuePartitionLeader
 use crate::queues::validate_settings;
 
 /// Maximum length of a stored failure reason, in characters.
-const MAX_REASON_CHARS: usize = 300;
+const MAX_REASON_CHARS: usize = 1_000;
 
 /// Whether a settlement is finished or still has to be written.
 pub(crate) enum SettlementWriteStatus {

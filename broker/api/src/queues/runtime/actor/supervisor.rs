@@ -125,6 +125,8 @@ impl QueueLayer {
             removed.iter().filter_map(|id| queue_tasks.remove(id)).collect()
         };
         removed.iter().for_each(|entry| entry.stop.cancel());
+        disk::locked(&self.registry.rate_limiters)
+            .retain(|id, _| queues.get(id).is_some_and(|queue| queue.settings.rate_limit().is_some()));
         self.registry.push_queues.send_if_modified(|current| {
             let is_same = current.len() == push_queues.len()
                 && current.iter().zip(&push_queues).all(|(a, b)| Arc::ptr_eq(a, b));

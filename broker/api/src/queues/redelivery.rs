@@ -1,0 +1,92 @@
+//! Delivers a record again by appending a copy to its topic, and names the readers that this affects.
+
+use std::collections::BTreeSet;
+
+use engine::partition::run_blocking_in_place;
+use engine::security::ResourceKind;
+use wire::api_error::ApiError;
+use wire::ids::TopicPartition;
+
+use super::QueueLayer;
+use super::redelivery_headers::{ORIGIN_HEADER, QUEUE_HEADER, TIMESTAMP_HEADER, is_redelivery_header};
+use crate::records::idempotency::IdempotencyKey;
+use crate::records::produce_types::EXPIRES_AT_HEADER;
+use crate::schemas::validator::validation_deadline;
+use crate::{RequestContext, UnencodedRecord};
+
+const NAMES_PER_WARNING_MAX: usize = 10;
+
+/// The only queue that receives a copy.
+pub(super) struct RedeliveryTarget<'a> {
+    pub(super) queue: &'a str,
+    /// The position of the original record.
+    pub(super) origin: String,
+    /// Its timestamp. Without it, the copy gets a webhook ID of its own.
+    pub(super) timestamp_ms: Option<i64>,
+}
+
+impl QueueLayer {
+    /// Appends a copy to a partition, or to any partition of the topic if that one no longer exists. The expiry header
+    /// is removed, because the record is still wanted.
+    pub(super) async fn append_copy(
+        &self,
+        tp: &TopicPartition,
+        mut record: UnencodedRecord,
+        target: Option<RedeliveryTarget<'_>>,
+        mut key: IdempotencyKey,
+    ) -> Result<(), ApiError> {
+        record.headers.retain(|(name, _)| name != EXPIRES_AT_HEADER && !is_redelivery_header(name));
+        if let Some(RedeliveryTarget { queue, origin, timestamp_ms }) = target {
+            let timestamp = timestamp_ms.map(|ms| (TIMESTAMP_HEADER, ms.to_string()));
+            let headers =
+                [(QUEUE_HEADER, queue.to_owned()), (ORIGIN_HEADER, origin)].into_iter().chain(timestamp);
+            record.headers.extend(headers.map(|(name, value)| (name.to_owned(), value.into())));
+            key = key.with_trusted_headers();
+        }
+        let (image, records) = (self.access.deps().metadata.image(), vec![record]);
+        let partition =
+            image.topic(&tp.topic).and_then(|topic| topic.partition(tp.partition)).map(|found| found.index);
+        self.records.validate_schemas(&tp.topic, &records, validation_deadline())?;
+        self.records.write_internal_records(&tp.topic, partition, records, &key).await.map(drop)
+    }
+
+    /// Warns about the readers that get copies in `topic` although the copies are not meant for them. `is_affected`
+    /// selects among the queues. Names only the readers that the caller may describe.
+    pub(super) fn copy_warnings(
+        &self,
+        context: &RequestContext,
+        topic: &str,
+        is_affected: &dyn Fn(&str) -> bool,
+    ) -> Vec<String> {
+        let image = self.access.deps().metadata.image();
+        let Some(found) = image.topic(topic) else { return Vec::new() };
+        let queues = image.queues.values().filter(|queue| image.is_subscribed(&queue.settings.topics, topic));
+        let queues: BTreeSet<_> =
+            queues.map(|queue| queue.name.0.as_str()).filter(|name| is_affected(name)).collect();
+        let groups = run_blocking_in_place(|| {
+            image.consumer_groups.with_offsets_in(found.id).map(|(id, _)| id.0.as_str()).collect()
+        });
+        let mut warnings = Vec::new();
+        for (kind, readers) in [("queues and subscriptions", queues), ("consumer groups", groups)] {
+            let visible =
+                readers.iter().filter(|name| self.access.may_describe(context, ResourceKind::Group, name));
+            let mut names: Vec<_> =
+                visible.take(NAMES_PER_WARNING_MAX).map(|name| format!("{name:?}")).collect();
+            if readers.len() > names.len() {
+                names.push(format!("{} not shown", readers.len() - names.len()));
+            }
+            if !names.is_empty() {
+                warnings.push(format!(
+                    "these {kind} also read topic {topic:?}, and can get the records again: {}",
+                    names.join(", ")
+                ));
+            }
+        }
+        if found.is_compacted() {
+            warnings.push(format!(
+                "topic {topic:?} is compacted, so each record replaces any newer value of its key"
+            ));
+        }
+        warnings
+    }
+}
