@@ -28,6 +28,7 @@ async fn returned_queue_settings_are_accepted_in_requests() {
         assert_eq!(send(address, &patch, settings.clone()).await.1["settings"], settings);
         assert_eq!(send(address, &patch, json!({"ttl_ms": 5, "dry_run": true})).await.1["dry_run"], true);
         assert_eq!(send(address, &patch, json!({"ttl": "1s", "ttl_ms": 5})).await.0, 400);
+        assert_eq!(send(address, &patch, json!([null, null])).await.0, 400);
         for (name, ms) in [("backoff_max_ms", 70), ("backoff_most_ms", 80)] {
             let (_, changed) = send(address, &patch, json!({name: ms})).await;
             assert_eq!(changed["settings"]["backoff_max_ms"], ms);

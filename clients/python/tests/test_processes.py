@@ -20,11 +20,12 @@ client.produce(queue, 0)
 
 @pytest.fixture
 def run(port, queue):
-    def run(script):
+    def run(script, warnings=()):
         command = [sys.executable, "-Wignore::DeprecationWarning", "-c", PRELUDE + dedent(script)]
         command += [f"http://localhost:{port}", queue]
         result = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT)
-        assert (result.returncode, result.stderr) == (0, "")
+        logged = [line.split(",")[0] for line in result.stderr.splitlines()]
+        assert (result.returncode, logged) == (0, [*warnings]), result.stderr
         return result.stdout.split()
 
     return run
@@ -87,4 +88,4 @@ def test_ctrl_c_stops_every_async_worker_and_sigterm_ends_the_child_of_a_handler
         asyncio.run(main())
         assert signal.getsignal(signal.SIGTERM) is signal.SIG_DFL
     """
-    assert run(script) == ["-15"]
+    assert run(script, ["another queue worker runs in this process"]) == ["-15"]

@@ -28,6 +28,16 @@ pub(crate) fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, HttpProblem> 
     Ok(value)
 }
 
+/// Like [`parse`], but rejects a list, whose items serde would assign to a struct's fields in order.
+pub(crate) fn parse_object<T: DeserializeOwned>(body: &[u8]) -> Result<T, HttpProblem> {
+    let value = parse(body)?;
+    if body.trim_ascii_start().starts_with(b"[") {
+        let message = "invalid JSON body: expected an object, got a list";
+        return Err(HttpProblem::invalid(message, "/api/openapi.json has the schema"));
+    }
+    Ok(value)
+}
+
 /// Deserializes a list of at most `max_len` items. It fails at the first excess item, before allocating
 /// memory for the rest. `item_name` names the items in the error.
 pub(crate) fn bounded_list<'de, D: Deserializer<'de>, T: Deserialize<'de>>(

@@ -188,7 +188,7 @@ impl RestOperation {
         F: Future<Output = Result<JsonResponse<T>, HttpProblem>> + Send + 'static,
     {
         let handler = move |mut req: RestRequest| {
-            let parsed = json_body_parser::parse(&std::mem::take(&mut req.body));
+            let parsed = json_body_parser::parse_object(&std::mem::take(&mut req.body));
             match parsed {
                 Ok(parsed) => serve(req, parsed).map(|result| result?.to_response()).boxed(),
                 Err(problem) => std::future::ready(Err(problem)).boxed(),

@@ -43,7 +43,7 @@ const QUEUE_LIST_PARAMETERS: &[ParameterSpec] = &[
     LIST_PARAMETERS[0],
     LIST_PARAMETERS[1],
     LIST_PARAMETERS[2],
-    ParameterSpec::flag("workers_only", "Omit webhook subscriptions and routes"),
+    ParameterSpec::flag("workers_only", "Omit webhook subscriptions and routes").non_empty(),
 ];
 
 operations! {
