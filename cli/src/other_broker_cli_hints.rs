@@ -20,7 +20,7 @@ const TIPS: &[(&str, &[&str], &str)] = &[
     ),
     ("", &["consumer-group", "consumer-groups"], "use 'group', for example 'group list'"),
     ("", &["publish", "send"], "use 'produce'"),
-    ("queue", &["nack", "nak", "unack", "noack", "no-ack", "requeue", "retry", "abandon"], NACK_TIP),
+    ("queue", &["nack", "nak", "unack", "noack", "no-ack", "requeue", "abandon"], NACK_TIP),
     ("queue", &["add"], "use 'queue create'"),
     ("queue", &["ls"], "use 'queue list'"),
     ("queue", &["show", "info"], "use 'queue describe'"),

@@ -49,7 +49,7 @@ export function queueListPage(page) {
     intervalMs: LIST_POLL_INTERVAL_MS,
     load: async (query, signal) => {
       const [response, diagnoses] = await Promise.all([
-        apiGet(["queues"], { ...query, workers_only: true }, signal),
+        apiGet(["queues"], { ...query, workers_only: "true" }, signal),
         fetchDiagnoses("queue", signal),
       ]);
       return { ...response, diagnoses };
