@@ -162,9 +162,6 @@ async fn revoked_sessions_stay_revoked_after_many_logouts() {
             .await
             .unwrap();
         sessions.push(header);
-        // A user's logins within one millisecond share their session.
-        let logout_ms = api.access.now_ms();
-        crate::support::poll_until(async || api.access.now_ms(), |now_ms| *now_ms > logout_ms).await;
     }
     for header in sessions {
         let credentials =

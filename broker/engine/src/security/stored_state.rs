@@ -100,10 +100,11 @@ impl SessionSigningKey {
         hmac::sign(&key, format!("{purpose}\0{text}").as_bytes()).as_ref().to_vec()
     }
 
-    /// Issues a signed session token for a user who has logged in.
+    /// Issues a signed session token for a user who has logged in. A random `nonce` distinguishes logins in the
+    /// same millisecond, so that a logout ends only one of them.
     #[must_use]
-    pub fn issue_session(&self, user: &str, stamp: u64, until_ms: i64) -> String {
-        let payload = format!("{stamp:x}.{until_ms}.{}", BASE64.encode(user));
+    pub fn issue_session(&self, user: &str, stamp: u64, until_ms: i64, nonce: u64) -> String {
+        let payload = format!("{stamp:x}.{until_ms}.{}.{nonce:x}", BASE64.encode(user));
         let mac = BASE64.encode(self.mac("session", &payload));
         format!("{SESSION_PREFIX}{payload}.{mac}")
     }
@@ -348,7 +349,7 @@ mod tests {
     #[test]
     fn session_token_verifies_only_with_same_key_and_unmodified() {
         let signing_key = SessionSigningKey::new([7; 32]);
-        let session = signing_key.issue_session("alice.b", 0xab, 99);
+        let session = signing_key.issue_session("alice.b", 0xab, 99, 1);
         assert_eq!(signing_key.verify_session(&session), Some(("alice.b".into(), 0xab, 99)));
         assert_eq!(SessionSigningKey::new([8; 32]).verify_session(&session), None);
         for index in SESSION_PREFIX.len()..session.len() {
@@ -359,6 +360,21 @@ mod tests {
             assert!(signing_key.verify_session(&tampered).is_none() || index + 1 == session.len(), "{index}");
         }
         assert!(!format!("{signing_key:?}").contains("Bw"));
+    }
+
+    #[test]
+    fn logins_in_the_same_millisecond_have_different_sessions() {
+        let signing_key = SessionSigningKey::new([7; 32]);
+        let id = |nonce| session_id(&signing_key.issue_session("alice", 0xab, 99, nonce));
+        assert_ne!(id(1), id(2));
+    }
+
+    #[test]
+    fn session_token_without_a_nonce_is_valid() {
+        let (signing_key, payload) = (SessionSigningKey::new([7; 32]), "ab.99.YQ");
+        let session =
+            format!("{SESSION_PREFIX}{payload}.{}", BASE64.encode(signing_key.mac("session", payload)));
+        assert_eq!(signing_key.verify_session(&session), Some(("a".into(), 0xab, 99)));
     }
 
     #[test]

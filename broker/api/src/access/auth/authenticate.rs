@@ -398,10 +398,11 @@ impl AccessLayer {
             let security = self.security();
             let stamp = security.users.get(&user).map(|user| user.stamp).unwrap_or_default();
             let expires_ms = self.now_ms().saturating_add(SESSION_TTL_MS);
+            let nonce = self.deps().env.random.u64();
             let session = security
                 .signing_key
                 .as_ref()
-                .map(|signing_key| signing_key.issue_session(&user, stamp, expires_ms));
+                .map(|signing_key| signing_key.issue_session(&user, stamp, expires_ms, nonce));
             Ok((principal, session.unwrap_or_default()))
         }
         .boxed()
@@ -527,9 +528,10 @@ impl AccessLayer {
         let message = message.ok_or_else(|| scram_failed(&ScramError::Wrong))?;
         let user = security.users.get(&first.user).ok_or_else(|| scram_failed(&ScramError::Wrong))?;
         let expires_ms = self.now_ms().saturating_add(SESSION_TTL_MS);
+        let session_nonce = self.deps().env.random.u64();
         Ok(ScramResponse {
             message,
-            session: signing_key.issue_session(&first.user, user.stamp, expires_ms),
+            session: signing_key.issue_session(&first.user, user.stamp, expires_ms, session_nonce),
             expires_ms,
         })
     }
