@@ -28,6 +28,9 @@ const TIPS: &[(&str, &[&str], &str)] = &[
     ("queue", &["remove", "rm"], "use 'queue delete'"),
     ("queue", &["purge", "seek"], "use 'group seek'; '--to latest' skips all pending records"),
     ("queue", &["send", "publish", "produce"], "use 'produce' to write to the queue's topic"),
+    ("queue", &["resend", "redeliver"], "use 'queue retry'"),
+    ("sub", &["retry", "resend", "redeliver"], "use 'queue retry' with the subscription's name"),
+    ("sub", &["jobs", "cancel"], "use 'queue jobs' or 'queue cancel' with the subscription's name"),
     ("topic", &["alter", "alter-config", "config", "edit", "add-partitions"], "use 'topic update'"),
     (
         "group",

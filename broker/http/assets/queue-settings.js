@@ -200,18 +200,7 @@ export function settingsForm(settings, queue) {
      * @param {Record<string, string>} values
      */
     buildBody: (values) =>
-      Object.fromEntries(
-        changedSettings(values).map(({ name, text, isFlag }) => [
-          name,
-          isFlag
-            ? text !== ""
-            : text === ""
-              ? null
-              : /^\d+$/.test(text) && !TOPIC_SETTING_NAMES.includes(name)
-                ? Number(text)
-                : text,
-        ]),
-      ),
+      Object.fromEntries(changedSettings(values).map((setting) => [setting.name, toRequestValue(setting)])),
     /**
      * Returns the changed settings as CLI options, or undefined if an option cannot express one of the changes.
      * @param {Record<string, string>} values
@@ -225,6 +214,16 @@ export function settingsForm(settings, queue) {
         : /** @type {[string, string | true][]} */ (options);
     },
   };
+}
+
+/**
+ * Converts the text of a form field to its JSON value. Null resets the setting.
+ * @param {QueueSetting & { text: string }} setting
+ */
+function toRequestValue({ name, text, isFlag }) {
+  if (isFlag) return text !== "";
+  if (text === "") return null;
+  return /^\d+$/.test(text) && !TOPIC_SETTING_NAMES.includes(name) ? Number(text) : text;
 }
 
 /**

@@ -14,7 +14,7 @@ impl QueueLayer {
     /// Appends entries to a log topic, with the subscription's name as their key. Waits for a leader election.
     ///
     /// # Errors
-    /// The errors of a produce request. Lasting ones are also reported in health.
+    /// The errors of a produce request. Persistent failures are also reported in health.
     pub fn write_delivery_log(
         &self,
         topic: String,

@@ -27,7 +27,7 @@ pub struct CancelJobsRequest {
 pub struct JobActionResponse {
     /// Each position of the request, with its result.
     pub results: Vec<(String, Result<JobOutcome, ApiError>)>,
-    /// Name the other readers that get a redelivered record.
+    /// Warnings that name the other readers that get a redelivered record.
     pub warnings: Vec<String>,
 }
 
@@ -39,7 +39,7 @@ pub(crate) enum JobAction {
     Cancel = 1,
 }
 
-/// What happened to a job. Brokers exchange the numbers.
+/// The result of an action on one job. The discriminants are part of the peer protocol.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, prost::Enumeration)]
 #[repr(i32)]
 pub enum JobOutcome {

@@ -32,7 +32,7 @@ use crate::routing::replica_lookup;
 use crate::{Operation, RequestContext, UnencodedRecord, invalid};
 
 const MAX_POSITIONS: usize = 1_000;
-/// No redelivery starts this close to the request's deadline, so that the caller learns the results of the others.
+/// No redelivery starts this close to the request's deadline, so that the caller receives the results of the others.
 const RESPONSE_MARGIN: Duration = Duration::from_millis(500);
 const CHANGE_JOBS: PeerMethod<PartitionJobsRequest, PartitionJobsResponse> = PeerMethod::control(83);
 
@@ -239,21 +239,25 @@ impl QueueLayer {
     ) -> Result<(), ApiError> {
         self.access.authorize(context, Operation::Fetch, &tp.topic)?;
         self.access.authorize(context, Operation::Produce, &tp.topic)?;
-        let refusal = |code, reason: &str| {
-            Err(ApiError::new(code, format!("{tp}@{offset} was not delivered again, because {reason}")))
+        let reject = |code, reason: &str, hint: &str| {
+            let message = format!("{tp}@{offset} was not delivered again, because {reason}");
+            Err(ApiError::new(code, message).hint(hint))
         };
         if Instant::now() + RESPONSE_MARGIN >= context.deadline {
-            return refusal(ErrorCode::Overloaded, "the request has run out of time");
+            let hint = "retry only the positions that failed, or the others are delivered twice";
+            return reject(ErrorCode::Overloaded, "the request has run out of time", hint);
         }
         if self.routing.topic(&self.access.deps().metadata.image(), &tp.topic)?.is_compacted() {
-            return refusal(
+            return reject(
                 ErrorCode::Conflict,
                 "its topic is compacted, and a copy would replace any newer value",
+                "produce the key's current value again; every reader of the topic gets it",
             );
         }
         let record = self.read_record(tp, *offset, context.deadline).await?;
         if let Some(reason) = RecordSelector::new(queue).skip_reason(&record) {
-            return refusal(ErrorCode::Conflict, &format!("it {reason}"));
+            let hint = "check the queue's name and the position";
+            return reject(ErrorCode::Conflict, &format!("it {reason}"), hint);
         }
         let identity = RecordIdentity::new(&tp.topic, tp.partition, &record);
         let target = RedeliveryTarget {

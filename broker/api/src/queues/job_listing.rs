@@ -1,4 +1,4 @@
-//! Lists the running and retrying records of a queue, by merging one page from each partition leader.
+//! Lists the unfinished jobs of a queue, by merging one page from each partition leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

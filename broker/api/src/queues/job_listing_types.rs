@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-/// A request for a page of a queue's running and retrying records.
+/// A request for a page of a queue's unfinished jobs.
 #[derive(Clone, prost::Message)]
 pub struct ListQueueJobsRequest {
     /// The queue name.

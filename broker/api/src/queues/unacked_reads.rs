@@ -17,6 +17,7 @@ const MAX_FETCH_BYTES: usize = 1 << 20;
 
 pub(super) fn no_record_error(tp: &TopicPartition, offset: u64) -> ApiError {
     ApiError::new(ErrorCode::OffsetOutOfRange, format!("{tp} has no record at offset {offset}"))
+        .hint("check the position; retention or compaction may have removed the record")
 }
 
 impl QueueLayer {

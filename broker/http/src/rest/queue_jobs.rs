@@ -31,7 +31,7 @@ const PARAMETERS: &[ParameterSpec] = &[
 ];
 
 operations! {
-    "GET /api/v1/queues/{queue}/jobs" "List the running and retrying records of a queue"
+    "GET /api/v1/queues/{queue}/jobs" "List the unfinished jobs of a queue"
         => new(list), parameters(PARAMETERS), long_timeout();
     "POST /api/v1/queues/{queue}/jobs/retry"
         "End the backoff of jobs, or deliver finished jobs again, only to this queue or subscription"

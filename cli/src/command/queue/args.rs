@@ -93,8 +93,9 @@ pub(crate) enum QueueSubcommand {
     #[command(
         after_help = "A job that waits for a retry skips the rest of its backoff. A finished job is written to its \
              topic again: other queues and subscriptions skip the copy, but consumer groups read it. A webhook \
-             gets the original webhook-id. If one position fails, the others are still processed; the exit code \
-             is that of the first error.\n\nExamples:\n  \
+             gets the original webhook-id. Each retry of a finished job writes another copy, and a dead letter \
+             stays listed until it is redriven or dropped. If one position fails, the others are still \
+             processed; the exit code is that of the first error.\n\nExamples:\n  \
              altair-cli queue retry billing orders/3@4711\n  \
              altair-cli queue retry billing orders/3@4711 orders/0@12 --unfinished-only"
     )]

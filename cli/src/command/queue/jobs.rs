@@ -1,4 +1,4 @@
-//! `queue jobs`: lists the running and retrying records of a queue.
+//! `queue jobs`: lists the unfinished jobs of a queue.
 
 use wire::pb;
 

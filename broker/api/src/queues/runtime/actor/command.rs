@@ -26,7 +26,7 @@ pub(crate) enum QueueCommand {
     Receive(PendingReceive),
     /// Like `Receive`, for a worker that can isolate a job. The sender gets the isolation time in milliseconds, if any.
     ReceiveWithStatus(PendingReceive, WorkerStatus, oneshot::Sender<u32>),
-    /// Lists the running and retrying records of each local partition.
+    /// Lists the unfinished jobs of each local partition.
     ListJobs(JobQuery, oneshot::Sender<Vec<PartitionJobs>>),
     /// Retries or cancels jobs.
     ChangeJobs(JobChange),

@@ -1,4 +1,4 @@
-//! Collects a page of the running and retrying records in a queue task's partitions.
+//! Collects a page of the unfinished jobs in a queue task's partitions.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
