@@ -3,12 +3,19 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
+use api::{AclOperation, CreateTopicRequest, ResourceKind, RestoreRecordsRequest};
 use serde_json::{Value, json};
+use wire::error_code::ErrorCode;
+use wire::ids::{Offset, PartitionIndex, ProducerId, TopicPartition};
+use wire::record::{Compression, ProducerStamp, set_producer};
 
 use super::cli::run_ok;
 use super::job_fixture::{act, column, finish, patch, read_topic, start_with_topics, wait_for_backlog};
 use super::rest::{post, produce, receive, wait_for};
 use super::webhooks::MockWebhookEndpoint;
+use crate::security::{self, allow_acl, broker_context, cert_principal, context_for};
+use crate::support::TEST_TIMEOUT;
+use crate::support::kafka::batch;
 use crate::support::rest::call;
 
 /// Subscribes an endpoint to `t`. A record that fails once goes to the topic `dead`.
@@ -184,6 +191,7 @@ async fn pending_redelivery_survives_a_backup_and_a_mirror() {
     wait_for_backlog(address, "acme", 0).await;
     post(address, "subscriptions/acme/pause", json!({})).await;
     assert_eq!(act(address, "acme", "retry", &["t/0@0"]).await, ["redelivered"]);
+    produce(address, "t", &["end"]).await;
 
     let directory = tempfile::tempdir().unwrap();
     let (path, from) = (directory.path().display(), source.node.addresses().grpc);
@@ -193,19 +201,56 @@ async fn pending_redelivery_survives_a_backup_and_a_mirror() {
         format!("mirror create m --topic t --topic dead --from {from}"),
         "mirror switchover m --yes".to_owned(),
     ];
-    // A restore writes as a producer, whose headers do not count, so every queue gets the copy.
-    for (commands, is_trusted) in [(restore, false), (mirror, true)] {
+    for (commands, keeps_subscription_id) in [(restore, false), (mirror, true)] {
         let (target, address) = start_with_topics(&[]).await;
         for command in &commands {
             run_ok(&target, command).await;
         }
         assert_eq!(post(address, "subscriptions/acme/resume", json!({})).await["settings"]["rate"], "1000/m");
-        assert_eq!(next_id(&mut endpoint).await == original, is_trusted);
+        // The first part is the subscription's ID, which a restore replaces.
+        let id = next_id(&mut endpoint).await;
+        assert_eq!(id.split_once('-').unwrap().1, original.split_once('-').unwrap().1, "{commands:?}");
+        assert_eq!(id == original, keeps_subscription_id);
         create_queue(address, "mail", "t").await;
-        produce(address, "t", &["end"]).await;
-        assert_eq!(finish(address, "mail", 2).await, ["paid", if is_trusted { "end" } else { "paid" }]);
+        assert_eq!(finish(address, "mail", 2).await, ["paid", "end"], "{commands:?}");
         assert_eq!(endpoint.next().await.body, "end");
         target.stop().await;
     }
     source.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn restored_copy_needs_alter_permission_and_is_stored_once() {
+    let broker = security::start().await;
+    let api = broker.node.api();
+    let wait = Some(TEST_TIMEOUT);
+    let mut topic = CreateTopicRequest { name: "t".into(), partitions: 1, wait, ..Default::default() };
+    topic.config.insert("restoring".to_owned(), "true".to_owned());
+    api.topics.create_topic(&broker_context(), topic).await.unwrap();
+    let grant = async |operation: AclOperation| {
+        let acls = vec![allow_acl("app", operation, ResourceKind::Topic, "t")];
+        api.access.alter_acls(&broker_context(), acls, true).await.unwrap();
+    };
+    let restore = async |batches: Vec<u8>| {
+        let topic_partition = TopicPartition { topic: "t".to_owned(), partition: PartitionIndex(0) };
+        let request = RestoreRecordsRequest { topic_partition, batches: batches.into() };
+        let result = api.backup.restore_records(&context_for(cert_principal("app")), request).await;
+        result.map(|receipt| receipt.base_offset).map_err(|error| error.code)
+    };
+    let plain = || batch(&["paid"], Compression::None);
+    let copy = |offset: u64| {
+        let (mut copy, key) = (plain(), ProducerId(ProducerStamp::FIRST_KEY_ID + offset));
+        set_producer(&mut copy, key, ProducerStamp::INTERNAL_KEY_EPOCH, 1);
+        copy
+    };
+
+    grant(AclOperation::Write).await;
+    assert_eq!(restore(copy(0)).await, Err(ErrorCode::Denied));
+    assert_eq!(restore([plain(), copy(1)].concat()).await, Err(ErrorCode::UnknownProducer));
+    grant(AclOperation::Alter).await;
+    for _ in 0..2 {
+        assert_eq!(restore([copy(0), copy(1)].concat()).await, Ok(Some(Offset(0))));
+    }
+    assert_eq!(restore(plain()).await, Ok(Some(Offset(2))));
+    broker.stop().await;
 }

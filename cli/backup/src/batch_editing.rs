@@ -7,8 +7,8 @@ use bytes::{Bytes, BytesMut};
 use wire::ids::{LeaderEpoch, ProducerId};
 use wire::limits::INFLATED_BYTES_MAX;
 use wire::record::{
-    BatchHeader, OwnedRecord, RecordBatchBuilder, RecordError, decode_records, filler, set_producer,
-    split_batches, stamp,
+    BatchHeader, OwnedRecord, ProducerStamp, RecordBatchBuilder, RecordError, decode_records, filler,
+    set_producer, split_batches, stamp,
 };
 
 /// Producer sequence numbers have 31 bits and wrap around at this value.
@@ -16,6 +16,8 @@ const SEQUENCE_MODULUS: u64 = 1 << 31;
 /// Maximum number of offsets that one filler (an empty batch) covers. Sequence numbers must not wrap around within
 /// the 16 batches that a broker remembers, or it takes a restored batch for a duplicate.
 const MAX_FILLER_OFFSETS: u64 = SEQUENCE_MODULUS / 32;
+/// With the producer ID of an internal key, marks a batch whose redelivery headers a broker has set (ADR 30).
+const TRUSTED_SEQUENCE: u32 = 1;
 
 /// Batches with their headers, each starting where the previous one ends.
 pub(crate) type ContiguousBatches = Vec<(BatchHeader, Bytes)>;
@@ -106,6 +108,25 @@ pub(crate) fn reassign_producer(
     let sequence = u32::try_from((base - first_offset) % SEQUENCE_MODULUS).unwrap_or_default();
     set_producer(&mut batch, producer, 0, sequence);
     batch.freeze()
+}
+
+/// True if queues trust the redelivery headers of this batch. Such a batch has one record, so it is never sliced.
+pub(crate) fn has_trusted_headers(batch: &[u8]) -> bool {
+    BatchHeader::parse(batch).ok().and_then(|header| header.producer()).is_some_and(|producer| {
+        producer.id.0 >= ProducerStamp::FIRST_KEY_ID
+            && producer.epoch == ProducerStamp::INTERNAL_KEY_EPOCH
+            && producer.first_sequence == TRUSTED_SEQUENCE
+    })
+}
+
+/// Rewrites a trusted batch to have a key that is derived from its offset, by which the broker detects a retry.
+///
+/// The original key cannot be kept: a log can have it twice, because partitions forget old keys.
+pub(crate) fn reassign_trusted_key(batch: &[u8], base: u64) -> Bytes {
+    let mut batch = batch.to_vec();
+    let key = ProducerId(ProducerStamp::FIRST_KEY_ID | base);
+    set_producer(&mut batch, key, ProducerStamp::INTERNAL_KEY_EPOCH, TRUSTED_SEQUENCE);
+    batch.into()
 }
 
 #[cfg(test)]

@@ -22,6 +22,7 @@
 //! Backup and restore use only the public protocol and need no access to the brokers' disks.
 //! [`restore_tiered`] restores from the objects of tiered storage instead of a backup.
 
+mod append_packer;
 mod backup_partition;
 mod batch_editing;
 mod cluster_clients;

@@ -3,7 +3,7 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use tokio::time::{Instant, sleep};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
@@ -11,7 +11,8 @@ use wire::ids::ProducerId;
 use wire::limits::OFFSET_GAP_MIN;
 use wire::record::{BatchHeader, settled, split_batches};
 
-use crate::batch_editing::{self, fillers, reassign_producer, slice_batch};
+use crate::append_packer::{AppendPacker, PackedAppend};
+use crate::batch_editing::{self, fillers, slice_batch};
 use crate::excluded_batches::ExcludedBatches;
 use crate::file_naming;
 use crate::manifest_format::{PartitionBackup, RecordFileMetadata};
@@ -19,8 +20,6 @@ use crate::partition_client::PartitionClient;
 use crate::progress_counters::CopyProgress;
 use crate::store::{BackupStore, checksum_matches, corrupt_file_error};
 
-/// Maximum size of one append request, unless a single batch is larger.
-const MAX_APPEND_BYTES: usize = 4 << 20;
 const RETRY_BACKOFF: Duration = Duration::from_millis(200);
 
 /// Reads the record files of one partition from a store.
@@ -113,8 +112,7 @@ type BatchesWithOffsetRanges = Vec<(u64, u64, Bytes)>;
 
 pub(crate) struct RestoredBatchWriter<'a> {
     partition: &'a mut PartitionClient,
-    /// The producer ID, and the offset that corresponds to sequence number 0.
-    producer: (ProducerId, u64),
+    packer: AppendPacker,
     /// When the partition last accepted an append.
     last_progress: Instant,
 }
@@ -136,7 +134,8 @@ impl<'a> RestoredBatchWriter<'a> {
             return Err(concurrent_write_error(partition, position));
         }
         progress.add(position - offsets.start, 0);
-        Ok((Self { partition, producer: (producer, position), last_progress: Instant::now() }, position))
+        let packer = AppendPacker::new(producer, position);
+        Ok((Self { partition, packer, last_progress: Instant::now() }, position))
     }
 
     /// Fails unless both the writer's position and the partition's end offset are `expected`.
@@ -152,7 +151,7 @@ impl<'a> RestoredBatchWriter<'a> {
     /// Appends batches starting at offset `position`, and returns the offset after them.
     ///
     /// An append with an unknown outcome may still be committed later. Each retry therefore resumes at the
-    /// partition's end offset, and sequence numbers are derived from offsets, so the broker detects
+    /// partition's end offset, and sequence numbers and keys are derived from offsets, so the broker detects
     /// duplicates.
     pub(crate) async fn append_all(
         &mut self,
@@ -167,8 +166,9 @@ impl<'a> RestoredBatchWriter<'a> {
             if batches.get(from).is_none_or(|(base, ..)| *base != position) {
                 return Err(concurrent_write_error(self.partition, position));
             }
-            let (next, bytes) = self.pack(batches.get(from..).unwrap_or_default());
-            let size = bytes.len();
+            let PackedAppend { next, bytes, is_trusted } =
+                self.packer.pack(batches.get(from..).unwrap_or_default());
+            let (start, size) = (position, bytes.len());
             match self.partition.append(bytes).await {
                 Ok(offset) if offset == position => {
                     let sizes = batches[from..]
@@ -179,6 +179,7 @@ impl<'a> RestoredBatchWriter<'a> {
                     (position, self.last_progress) = (next, Instant::now());
                 }
                 Ok(offset) => return Err(concurrent_write_error(self.partition, offset)),
+                Err(error) if is_trusted && lacks_trusted_batches(&error) => self.packer.keeps_trust = false,
                 Err(error) => {
                     let backoff = RETRY_BACKOFF.max(Duration::from_millis(u64::from(error.retry_after_ms)));
                     if error.code == ErrorCode::QuotaExceeded {
@@ -198,24 +199,17 @@ impl<'a> RestoredBatchWriter<'a> {
                     position = log_end;
                 }
             }
+            if is_trusted {
+                self.packer.skip_offsets(position - start);
+            }
         }
         Ok(position)
     }
+}
 
-    /// Concatenates as many of `batches` as fit in one request. Returns the offset after them and their
-    /// bytes.
-    fn pack(&self, batches: &[(u64, u64, Bytes)]) -> (u64, Bytes) {
-        let mut packed = BytesMut::new();
-        let mut end = 0;
-        for (base, next, batch) in batches {
-            if !packed.is_empty() && packed.len() + batch.len() > MAX_APPEND_BYTES {
-                break;
-            }
-            packed.extend_from_slice(&reassign_producer(batch.clone(), *base, self.producer));
-            end = *next;
-        }
-        (end, packed.freeze())
-    }
+/// True if a cluster has rejected trusted batches because it does not support redelivery to one queue.
+fn lacks_trusted_batches(error: &ApiError) -> bool {
+    matches!(error.code, ErrorCode::NotSupported | ErrorCode::UnknownProducer)
 }
 
 fn concurrent_write_error(partition: &PartitionClient, position: u64) -> ApiError {

@@ -11,8 +11,10 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{Offset, TopicPartition};
 use wire::limits::INFLATED_REQUEST_BYTES_MAX;
+use wire::record::split_batches;
 
 use crate::backup::BackupLayer;
+use crate::records::idempotency::has_trusted_headers;
 use crate::records::record_checks::RecordChecks;
 use crate::records::validate_batches::validate_batches;
 use crate::routing::replica_lookup;
@@ -22,6 +24,8 @@ use crate::{Operation, RequestContext};
 
 /// The exclusive upper bound of record offsets.
 const OFFSET_LIMIT: u64 = i64::MAX.cast_unsigned();
+const TRUSTED_UNSUPPORTED: &str =
+    "restoring redelivered records is not available until the cluster upgrade is finalized";
 
 /// A request to make an empty partition start at an offset above 0.
 #[derive(Debug, Clone)]
@@ -49,6 +53,15 @@ fn check_restoring(topic: &Topic) -> Result<(), ApiError> {
     let message = format!("topic {:?} is not being restored", topic.name);
     Err(ApiError::new(ErrorCode::Conflict, message)
         .hint("use a regular produce request to write to this topic"))
+}
+
+/// True if a request consists of batches whose redelivery headers queues trust. In any other request, such a batch is
+/// rejected, because its producer id was never issued.
+fn are_all_trusted(batches: &Bytes) -> bool {
+    !batches.is_empty()
+        && split_batches(batches.clone()).all(|batch| {
+            batch.is_ok_and(|(header, _)| has_trusted_headers(&header) && !header.is_transactional())
+        })
 }
 
 impl BackupLayer {
@@ -91,6 +104,8 @@ impl BackupLayer {
     /// Appends to a partition of a topic that is being restored. Must be called on the partition leader.
     /// Returns the receipt once a majority of the replicas has the records.
     ///
+    /// Batches with trusted redelivery headers also need the permission to alter the topic, as finishing a restore does.
+    ///
     /// # Errors
     /// `Conflict` if the topic is not being restored; otherwise the same as
     /// [`ProduceHandler::produce`](crate::ProduceHandler::produce).
@@ -111,7 +126,15 @@ impl BackupLayer {
         let context = context.clone();
         self.access.run_admitted(admission, async move {
             let RestoreRecordsRequest { topic_partition, batches } = request;
-            self.records.authorize_producers(&context, &batches).await?;
+            let is_trusted = are_all_trusted(&batches);
+            if is_trusted {
+                self.access.authorize(&context, Operation::UpdateTopic, &topic_partition.topic)?;
+                self.access
+                    .require_feature_level(feature_level::JOB_ACTIONS, TRUSTED_UNSUPPORTED, deadline)
+                    .await?;
+            } else {
+                self.records.authorize_producers(&context, &batches).await?;
+            }
             let image = self.access.deps().metadata.image();
             let topic = self.routing.topic(&image, &topic_partition.topic)?;
             check_restoring(topic)?;
@@ -132,7 +155,9 @@ impl BackupLayer {
                 deadline,
                 key_write: None,
             };
-            self.records.check_producer_ids_issued(&image, &produce).await?;
+            if !is_trusted {
+                self.records.check_producer_ids_issued(&image, &produce).await?;
+            }
             self.records
                 .produce_local(&image, &topic_partition.topic, topic_partition.partition, produce)
                 .await

@@ -39,8 +39,8 @@ use crate::{
 
 /// The sequence number of a probe. It is far beyond any sequence number that the batch of a key can reach.
 const PROBE_SEQUENCE: u32 = 1 << 30;
-/// The sequence number of an internal write whose reserved headers the broker has set itself. Clients cannot use the
-/// producer ids of keys, and no other internal write has this number. It is stored.
+/// The sequence number of an internal write whose reserved headers the broker has set itself. Producers cannot use the
+/// producer ids of keys, and no other internal write has this number. It is stored, and a restore preserves it.
 const TRUSTED_SEQUENCE: u32 = 1;
 /// Begins the keys that the SDKs generate.
 const GENERATED_KEY_PREFIX: &str = "altair-sdk:";
