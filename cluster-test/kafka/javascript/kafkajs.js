@@ -34,7 +34,8 @@ await runMain(async (scenario) => {
 
 /**
  * Sends the records until every partition has acknowledged its own. If a partition moves to a broker that has already
- * responded for other partitions of the call, the client omits it from its retry and from the result.
+ * responded for other partitions of the call, the client omits it from its retry and from the result. It does the same
+ * with Apache Kafka.
  * @param {import("kafkajs").Producer} producer
  * @param {string} topic
  * @param {{ key: string, value: string }[]} records

@@ -190,6 +190,7 @@ def check_lost_state_and_gap(producer: LineProducer) -> None:
 
 def check_transactions(proxy: ResponseProxy, producer: LineProducer) -> None:
     """Check that transactions with concurrent sends commit each record once, despite lost responses."""
+    # With several partitions, KafkaJS retries a keyless record in another one. Kafka also commits both.
     topic, committed = create_topic("transactions"), ""
     # Six lost responses exhaust the retries of a send, so the next transaction reuses its sequence number.
     for values, lost_responses in [("abc", 1), ("d", 6), ("def", 0), ("ghi", 1), ("m", 0)]:
