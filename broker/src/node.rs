@@ -276,13 +276,14 @@ impl Node {
     }
 
     async fn stop(self, timeout: Duration) -> bool {
-        let deadline = Instant::now() + timeout;
+        let stopping_since = Instant::now();
+        let deadline = stopping_since + timeout;
         let remaining = || deadline.saturating_duration_since(Instant::now());
         self.api.warn_if_stop_is_unsafe();
         self.groups.peers().decline_leadership();
         self.mirrors.shutdown(timeout / PUSH_DRAIN_DIVISOR).await;
         self.push.shutdown(PUSH_DRAIN_TIMEOUT.min(timeout / PUSH_DRAIN_DIVISOR)).await;
-        self.transfer_leaderships(TRANSFER_TIMEOUT.min(timeout / TRANSFER_TIMEOUT_DIVISOR)).await;
+        self.transfer_leaderships(stopping_since, TRANSFER_TIMEOUT.min(timeout / TRANSFER_TIMEOUT_DIVISOR)).await;
         self.close_frontends(DRAIN_TIMEOUT.min(remaining() / 2)).await;
         let _leasing_pause = self.partitions.announce_stop(remaining() / 4).await;
         // With the frontends closed, no new denials or changes can occur. Flush the audit log while the
@@ -316,7 +317,7 @@ impl Node {
 
     /// Transfers this broker's leaderships to other brokers, so that clients do not have to wait for an
     /// election.
-    async fn transfer_leaderships(&self, timeout: Duration) {
+    async fn transfer_leaderships(&self, stopping_since: Instant, timeout: Duration) {
         let deadline = Instant::now() + timeout;
         // The coordinator moves first, so that its members have found the next one when the connections close.
         let head_start = MIN_METADATA_TRANSFER_TIMEOUT.min(timeout / 2);
@@ -329,7 +330,7 @@ impl Node {
         drop(tokio::time::timeout_at(deadline, self.api.wait_for_successors()).await);
         let remaining = deadline.saturating_duration_since(Instant::now()).max(MIN_METADATA_TRANSFER_TIMEOUT);
         self.metadata.transfer_leadership(remaining).await;
-        self.api.wait_for_redirected_clients(deadline.min(Instant::now() + MAX_REDIRECT_TIME)).await;
+        self.api.wait_for_redirected_clients(stopping_since, deadline.min(Instant::now() + MAX_REDIRECT_TIME)).await;
     }
 }
 

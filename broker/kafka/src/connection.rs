@@ -49,6 +49,7 @@ pub(crate) async fn serve(api: Api, settings: Arc<KafkaListenerState>, client: A
         return;
     }
     let shutdown = tasks.token();
+    let _tracked = api.track_kafka_connection();
     let session =
         Arc::new(KafkaConnectionSession::new(listener, peer_addr, tls_info, admission.connection().clone()));
     let connection = KafkaConnection { api, settings, session };

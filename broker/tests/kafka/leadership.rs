@@ -1,5 +1,7 @@
 //! How Kafka clients observe the leaders of a cluster with three brokers.
 
+use std::time::Duration;
+
 use api::{RequestContext, TransferLeaderRequest};
 use bytes::Buf as _;
 use kafka_server::apis::metadata;
@@ -114,10 +116,9 @@ async fn cut_off_leader_makes_producers_refresh_their_metadata() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn producer_that_a_transfer_rejects_finds_the_successor_with_its_next_request() {
-    let mut brokers = cluster_with(3, |_| {}).await;
-    let topic = json!({"name": "orders", "partitions": 1, "replication_factor": 3});
-    assert_eq!(send(http(&brokers[0]), "POST /api/v1/topics", topic).await.0, 201);
-    let context = || RequestContext::anonymous("test", Instant::now() + TEST_TIMEOUT);
+    let mut brokers = cluster_with_stable_leader().await;
+    // A transfer that another leader change overtakes waits until its deadline, which must leave time for a retry.
+    let context = || RequestContext::anonymous("test", Instant::now() + TEST_TIMEOUT / 8);
     let records = batch(&["v"], Compression::None);
     for is_stop in [false, false, false, true] {
         crate::health::wait_until_healthy(&brokers[0]).await;
@@ -151,6 +152,37 @@ async fn producer_that_a_transfer_rejects_finds_the_successor_with_its_next_requ
                 .unwrap();
         assert!(successor > 0 && successor.unsigned_abs() != leader, "broker {leader} names {successor}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn stopping_leader_waits_for_a_client_that_was_idle_during_the_transfer() {
+    let mut brokers = cluster_with_stable_leader().await;
+    crate::health::wait_until_healthy(&brokers[0]).await;
+    let describe = async || get(http(&brokers[0]), "/api/v1/topics/orders").await.1["partitions"][0].clone();
+    let partition = poll_until(describe, |found| found["leader"] == found["preferred_leader"]).await;
+    let leader = brokers.remove(usize::try_from(partition["leader"].as_u64().unwrap()).unwrap() - 1);
+    crate::health::wait_until_healthy(&leader).await;
+    let mut client = RawKafkaClient::connect(&leader).await;
+    let records = batch(&["v"], Compression::None);
+    assert_eq!(client.produce("orders", 0, -1, &records).await.0, 0);
+    let started_at = Instant::now();
+    let wait_until_closed = async {
+        assert_eq!(client.receive_frame().await, None);
+        started_at.elapsed()
+    };
+    let (open_for, ()) = futures::future::join(wait_until_closed, leader.stop()).await;
+    assert!(open_for >= Duration::from_millis(500), "the connection was closed after {open_for:?}");
+}
+
+/// Starts three brokers with the topic `orders`, whose leader is neither demoted nor declared dead on a busy machine.
+async fn cluster_with_stable_leader() -> Vec<TestBroker> {
+    let brokers = cluster_with(3, |config| {
+        (config.cluster.demote_slow_brokers, config.peer.dead_ms) = (false, 30_000);
+    })
+    .await;
+    let topic = json!({"name": "orders", "partitions": 1, "replication_factor": 3});
+    assert_eq!(send(http(&brokers[0]), "POST /api/v1/topics", topic).await.0, 201);
+    brokers
 }
 
 async fn describe_leader(client: &mut RawKafkaClient) -> i32 {

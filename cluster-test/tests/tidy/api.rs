@@ -24,6 +24,7 @@ const NON_REQUEST_METHODS: &[&str] = &[
     "warn_if_stop_is_unsafe",
     "complete_redirects",
     "wait_for_successors",
+    "track_kafka_connection",
     "wait_for_redirected_clients",
     "check_joined",
     "check_not_withdrawn",

@@ -21,10 +21,17 @@ pub struct RoutingLayer {
     pub(crate) forwarding_budget: Arc<ForwardingBudget>,
     /// When a Kafka client was last sent to another leader.
     last_redirect: Arc<Mutex<Option<Instant>>>,
+    /// Each open Kafka connection holds a weak reference.
+    kafka_connections: Arc<()>,
 }
 
 impl RoutingLayer {
     pub(crate) fn new(access: AccessLayer) -> Self {
-        Self { access, forwarding_budget: Arc::new(ForwardingBudget::new()), last_redirect: Arc::default() }
+        Self {
+            access,
+            forwarding_budget: Arc::new(ForwardingBudget::new()),
+            last_redirect: Arc::default(),
+            kafka_connections: Arc::default(),
+        }
     }
 }

@@ -4,6 +4,7 @@
 //! Kafka clients wait for up to five seconds before they ask again. The former leader therefore holds such a response
 //! until its metadata names the successor.
 
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use disk::locked;
@@ -90,10 +91,23 @@ impl Api {
         })
     }
 
+    /// Counts a Kafka connection as open until the result is dropped.
+    #[must_use]
+    pub fn track_kafka_connection(&self) -> Weak<()> {
+        Arc::downgrade(&self.routing.kafka_connections)
+    }
+
     /// Waits while clients are being redirected, until `deadline`. A client that finds its connection closed instead has
-    /// to back off and to refresh its metadata.
-    pub fn wait_for_redirected_clients(&self, deadline: Instant) -> BoxFuture<'_, ()> {
+    /// to back off and to refresh its metadata. The broker began to stop at `since`.
+    pub fn wait_for_redirected_clients(&self, since: Instant, deadline: Instant) -> BoxFuture<'_, ()> {
         Box::pin(async move {
+            let has_transferred = self.access.deps().partitions.all().iter().any(|replica| {
+                replica.last_transfer().is_some_and(|(_, started_at)| started_at >= since)
+            });
+            // A client may have sent no request during the transfers, or its response may have been held until now.
+            if has_transferred && Arc::weak_count(&self.routing.kafka_connections) > 0 {
+                *locked(&self.routing.last_redirect) = Some(Instant::now());
+            }
             let next_check =
                 || Some(deadline.min((*locked(&self.routing.last_redirect))? + REDIRECT_IDLE_TIME));
             while let Some(time) = next_check().filter(|time| Instant::now() < *time) {
