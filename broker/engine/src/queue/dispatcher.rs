@@ -296,6 +296,9 @@ impl QueueDispatcher {
         }
         let (expired, mut retries, mut error) = (take_due(&mut self.leased), Vec::new(), None);
         for (_, offset) in expired {
+            if self.grant_grace(offset, now_ms) {
+                continue;
+            }
             let Some(entry) = self.pending.get_mut(&offset) else { continue };
             // An earlier record with the same key also expired, which revoked this lease.
             let RecordDeliveryState::Leased { lease, until_ms } = entry.state else { continue };

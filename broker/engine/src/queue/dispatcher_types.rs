@@ -154,7 +154,7 @@ pub enum JobState {
         /// The earliest time of the next delivery.
         due_ms: i64,
     },
-    /// The record waits for a worker that runs it alone.
+    /// The record waits for a worker that runs it alone, or for the backoff before that.
     Suspect,
     /// The record waits for an earlier one with its key.
     Blocked,

@@ -15,8 +15,6 @@ use crate::queue::{Backoff, DeadLetterReason, DispatchedRecord, LeaseRequestOpti
 
 /// How long the lease on a paced record holds back the next one.
 const PACING_INTERVAL_MS: i64 = 1_000;
-/// A record with this many consecutive expiries is a suspect, however many attempts it has left.
-const SUSPICIOUS_EXPIRIES: u32 = 2;
 /// A suspect runs alone for at most this time, and waits at least this long for its turn.
 const BASE_LIMIT_MS: u32 = 30_000;
 /// Deployments can explain this many consecutive expiries. Each further one doubles the limit.
@@ -24,6 +22,11 @@ const TOLERATED_EXPIRIES: u32 = 4;
 const OVERDUE_CHECK_INTERVAL_MS: u64 = 1_000;
 /// An isolating worker reports once a second, so it has crashed within this time after its last report.
 const REPORT_TIMEOUT_MS: i64 = 10_000;
+/// The grace period passes in this many steps. A stall of the leader uses up only one, however long it is.
+const GRACE_STEPS: u32 = 10;
+/// Within these limits, the grace period is as long as the lease.
+const MIN_GRACE_MS: u32 = 2_000;
+const MAX_GRACE_MS: u32 = 10_000;
 
 fn limit_ms(expiries: u32) -> u32 {
     BASE_LIMIT_MS.saturating_mul(2_u32.saturating_pow(expiries.saturating_sub(TOLERATED_EXPIRIES)))
@@ -89,7 +92,9 @@ impl QueueDispatcher {
             self.pending.entry(offset).and_modify(|entry| entry.worker = Some(status.id.clone()));
             // A handler that still runs after its time limit can be the cause of a crash.
             let until_ms = if status.oldest_job_ms == 0 { now_ms + i64::from(isolate_ms) } else { now_ms };
-            let isolated = IsolatedLease { offset, lease, until_ms, reported_ms: None };
+            let grace_step_ms = lease_ms.clamp(MIN_GRACE_MS, MAX_GRACE_MS) / GRACE_STEPS;
+            let isolated =
+                IsolatedLease { offset, lease, until_ms, reported_ms: None, grace_step_ms, grace_steps: 0 };
             self.suspects.isolated.insert(status.id.clone(), isolated);
             return Some((record, isolate_ms));
         }
@@ -100,6 +105,7 @@ impl QueueDispatcher {
     pub(in crate::queue) fn check_isolation(&mut self, status: &WorkerStatus, now_ms: i64) {
         let Some(isolated) = self.suspects.isolated.get_mut(&status.id) else { return };
         isolated.reported_ms = isolated.reported_ms.and(Some(now_ms));
+        isolated.grace_steps = 0;
         if status.state != WorkerState::Isolating {
             self.suspects.isolated.remove(&status.id);
         }
@@ -119,6 +125,7 @@ impl QueueDispatcher {
             && isolated.offset == offset
         {
             isolated.reported_ms = Some(now_ms);
+            isolated.grace_steps = 0;
         }
     }
 
@@ -179,6 +186,27 @@ impl QueueDispatcher {
         self.admit_paced(now_ms);
     }
 
+    /// Prolongs the expired lease of a suspect that ran alone, because a stalled leader sees the expiry before it reads
+    /// the requests of a worker that is alive. Returns false if the lease must end.
+    pub(super) fn grant_grace(&mut self, offset: u64, now_ms: i64) -> bool {
+        let Some(entry) = self.pending.get_mut(&offset) else { return false };
+        let RecordDeliveryState::Leased { lease, until_ms: expiry_ms } = entry.state else { return false };
+        let isolation = entry.worker.as_ref().and_then(|worker| self.suspects.isolated.get_mut(worker));
+        let Some(isolated) = isolation.filter(|isolated| isolated.lease == lease) else { return false };
+        let ran_alone = isolated.grace_steps > 0
+            || isolated
+                .reported_ms
+                .is_some_and(|at_ms| expiry_ms.min(at_ms + REPORT_TIMEOUT_MS) <= isolated.until_ms);
+        if !ran_alone || isolated.grace_steps == GRACE_STEPS {
+            return false;
+        }
+        isolated.grace_steps += 1;
+        let until_ms = now_ms + i64::from(isolated.grace_step_ms);
+        entry.state = RecordDeliveryState::Leased { lease, until_ms };
+        self.leased.insert((until_ms, offset));
+        true
+    }
+
     /// Requeues or dead-letters a record whose lease has expired at `expiry_ms`.
     pub(super) fn expire_lease(
         &mut self,
@@ -190,25 +218,18 @@ impl QueueDispatcher {
         let entry = self.pending.entry(offset).or_default();
         entry.has_expired = entry.last_holder != LeaseHolder::Other;
         entry.held_ms = u32::try_from((expiry_ms - entry.leased_ms).max(0)).unwrap_or(u32::MAX);
-        if entry.suspect_wait != SuspectWait::Unlimited {
-            entry.suspect_wait = SuspectWait::NotStarted;
-        }
+        entry.suspect_wait = SuspectWait::NotStarted;
         if entry.worker.is_none() && entry.last_holder != LeaseHolder::Inherited {
             return self.record_failure(offset, now_ms, now_ms);
         }
         self.suspects.expired_workers.extend(entry.worker.clone());
         entry.expiries = entry.expiries.saturating_add(1);
         let isolation = entry.worker.as_ref().and_then(|worker| self.suspects.isolated.get(worker));
-        let ran_alone = isolation.is_some_and(|isolated| {
-            isolated.lease == lease
-                && isolated
-                    .reported_ms
-                    .is_some_and(|at_ms| expiry_ms.min(at_ms + REPORT_TIMEOUT_MS) <= isolated.until_ms)
-        });
-        if !ran_alone {
+        let crashed_alone =
+            isolation.is_some_and(|isolated| isolated.lease == lease && isolated.grace_steps == GRACE_STEPS);
+        if !crashed_alone {
             return self.requeue(offset, now_ms, now_ms);
         }
-        entry.suspect_wait = SuspectWait::Unlimited;
         let total = entry.failures.saturating_add(entry.expiries);
         if (1..=total).contains(&self.policy.max_attempts) {
             entry.failures = total;
@@ -221,16 +242,7 @@ impl QueueDispatcher {
     pub(super) fn make_ready(&mut self, offset: u64) {
         let entry = self.pending.entry(offset).or_default();
         entry.state = RecordDeliveryState::Ready;
-        let after_next_expiry = entry.failures.saturating_add(entry.expiries).saturating_add(1);
-        // An expiry counts as a failure only for a client that reports no status.
-        let is_nearly_exhausted =
-            entry.worker.is_none() && (1..=after_next_expiry).contains(&self.policy.max_attempts);
-        let is_suspect = match entry.suspect_wait {
-            SuspectWait::NotStarted => entry.expiries >= SUSPICIOUS_EXPIRIES || is_nearly_exhausted,
-            SuspectWait::Until(_) | SuspectWait::Unlimited => true,
-            SuspectWait::Over => false,
-        };
-        if entry.has_expired && is_suspect {
+        if entry.is_suspect(self.policy.max_attempts) {
             self.suspects.waiting.insert(offset);
         } else {
             self.ready.insert(offset);

@@ -100,6 +100,9 @@ impl QueueDispatcher {
                 }
                 RecordDeliveryState::Ready if self.suspects.waiting.contains(&offset) => JobState::Suspect,
                 RecordDeliveryState::Ready => JobState::Retrying { due_ms: 0 },
+                RecordDeliveryState::Delayed(_) if entry.is_suspect(self.policy.max_attempts) => {
+                    JobState::Suspect
+                }
                 RecordDeliveryState::Delayed(due_ms) => JobState::Retrying { due_ms },
                 RecordDeliveryState::Blocked(_) => JobState::Blocked,
             };

@@ -30,6 +30,10 @@ pub(super) struct IsolatedLease {
     pub(super) until_ms: i64,
     /// When the worker was last known to be alive, or `None` until a renewal proves that it has received the suspect.
     pub(super) reported_ms: Option<i64>,
+    /// The length of one step of the grace period that follows the lease.
+    pub(super) grace_step_ms: u32,
+    /// How many of those steps have begun since the worker was last known to be alive.
+    pub(super) grace_steps: u32,
 }
 
 /// The paced record that was last made ready.

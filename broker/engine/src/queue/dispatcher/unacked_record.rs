@@ -6,6 +6,9 @@ use wire::record::OwnedRecord;
 
 use crate::queue::dispatcher_types::DispatcherInputRecord;
 
+/// A record with this many consecutive expiries is a suspect, however many attempts it has left.
+const SUSPICIOUS_EXPIRIES: u32 = 2;
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) enum RecordDeliveryState {
     #[default]
@@ -58,11 +61,22 @@ pub(super) enum SuspectWait {
     Until(i64),
     /// The record is delivered like any other, until its lease expires again.
     Over,
-    /// The record has crashed a worker while it ran alone.
-    Unlimited,
 }
 
 impl UnackedRecord {
+    /// True if the record waits for an isolation once it is due.
+    pub(super) fn is_suspect(&self, max_attempts: u32) -> bool {
+        let after_next_expiry = self.failures.saturating_add(self.expiries).saturating_add(1);
+        // An expiry counts as a failure only for a client that reports no status.
+        let is_nearly_exhausted = self.worker.is_none() && (1..=after_next_expiry).contains(&max_attempts);
+        self.has_expired
+            && match self.suspect_wait {
+                SuspectWait::NotStarted => self.expiries >= SUSPICIOUS_EXPIRIES || is_nearly_exhausted,
+                SuspectWait::Until(_) => true,
+                SuspectWait::Over => false,
+            }
+    }
+
     /// Records that a handler has run the record without a crash.
     pub(super) fn clear_suspicion(&mut self) {
         (self.has_expired, self.expiries, self.suspect_wait) = (false, 0, SuspectWait::NotStarted);

@@ -14,6 +14,7 @@ use crate::queue::{
 
 const STEP_MS: i64 = 250;
 const LEASE_MS: u32 = 3_000;
+const RENEWAL_INTERVAL_MS: i64 = 1_000;
 const TIME_LIMIT_MS: i64 = 60_000;
 const END_MS: i64 = 4 * 3_600_000;
 /// How long a healthy job can wait beside an idle handler: its own wait as a suspect, and one isolation.
@@ -153,7 +154,7 @@ impl ModelWorker {
             let job = leader.jobs[usize::try_from(offset).unwrap()];
             let is_valid = leader.dispatcher.check_lease(offset, lease).is_ok();
             if now_ms - started_ms < job.duration_ms {
-                if is_valid {
+                if is_valid && now_ms % RENEWAL_INTERVAL_MS == 0 {
                     leader.dispatcher.extend(offset, lease, now_ms + i64::from(LEASE_MS), now_ms);
                 }
                 continue;
@@ -297,12 +298,12 @@ impl ModelCluster {
         self.inject_faults();
         let (now_ms, scenario, leaders) = (self.now_ms, &self.scenario, &mut self.leaders);
         assert!(now_ms < END_MS, "some jobs never ended");
+        leaders.iter_mut().for_each(|leader| leader.tick(now_ms));
         for (slot, worker) in self.workers.iter_mut().enumerate() {
             if worker.run_jobs(leaders, now_ms) {
                 self.crashes += 1;
                 *worker = start_worker(scenario, slot, now_ms + scenario.restart_ms);
             }
-            leaders.iter_mut().for_each(|leader| leader.tick(now_ms));
             if now_ms < worker.starts_ms {
                 continue;
             }
@@ -327,7 +328,7 @@ impl ModelCluster {
         }
     }
 
-    /// The deliverable jobs that wait beside an idle handler, by leader and offset, unless they were killed alone.
+    /// The deliverable jobs that wait beside an idle handler, by leader and offset.
     fn delayed_jobs(&self) -> Vec<(usize, u64)> {
         let is_idle =
             |worker: &ModelWorker| worker.starts_ms <= self.now_ms && worker.running.len() < worker.handlers;
@@ -336,13 +337,11 @@ impl ModelCluster {
         }
         let mut delayed = Vec::new();
         for (index, leader) in self.leaders.iter().enumerate() {
-            let suspects = leader.dispatcher.jobs_from(0).filter(|job| job.state == JobState::Suspect);
-            let ready = (0..leader.jobs.len() as u64)
-                .filter(|offset| matches!(leader.dispatcher.record_status(*offset), Some((_, "ready", _))));
-            let waiting = suspects.map(|job| job.offset).chain(ready);
-            delayed.extend(
-                waiting.filter(|offset| !leader.crashed_alone.contains(offset)).map(|offset| (index, offset)),
-            );
+            let waiting = (0..leader.jobs.len() as u64).filter(|offset| {
+                let status = leader.dispatcher.record_status(*offset);
+                matches!(status, Some((_, "ready" | "waiting to run alone after a crash", _)))
+            });
+            delayed.extend(waiting.map(|offset| (index, offset)));
         }
         delayed
     }
@@ -490,8 +489,45 @@ fn a_suspect_is_blamed_only_if_its_worker_received_it_and_crashed_while_it_ran_a
         if let Some(now_ms) = last_report_ms {
             dispatcher.check_isolation(&status(WorkerState::Isolating, 1), now_ms);
         }
-        dispatcher.tick(record.until_ms);
+        expire_leases(&mut dispatcher);
         assert_eq!(dispatcher.take_dead_letters().len(), dead_letters, "{case}");
+    }
+}
+
+/// Returns the time at which the last lease has ended.
+fn expire_leases(dispatcher: &mut QueueDispatcher) -> i64 {
+    loop {
+        let now_ms = dispatcher.next_event_ms().unwrap();
+        dispatcher.tick(now_ms);
+        if dispatcher.leased_count() == 0 {
+            return now_ms;
+        }
+    }
+}
+
+/// Lets a worker start the first suspect alone at time 0, and returns the lease.
+fn start_suspect(dispatcher: &mut QueueDispatcher) -> u64 {
+    let (record, _) = dispatcher.lease_suspect(&status(WorkerState::Empty, 0), LEASE_MS, 0).unwrap();
+    dispatcher.extend(record.offset, record.lease, record.until_ms, 0);
+    record.lease
+}
+
+#[test]
+fn a_stalled_leader_does_not_blame_a_suspect_whose_worker_is_alive() {
+    for report in [Some(WorkerState::Working), Some(WorkerState::Empty), Some(WorkerState::Isolating), None] {
+        let mut dispatcher = leader_with_suspects().dispatcher;
+        let lease = start_suspect(&mut dispatcher);
+        // After each stall, the leader's timer fires before it reads the worker's requests.
+        for now_ms in [20_000, 40_000, 60_000] {
+            dispatcher.tick(now_ms);
+        }
+        assert!(dispatcher.check_lease(0, lease).is_ok(), "the worker can still settle the suspect");
+        match report {
+            Some(state) => dispatcher.check_isolation(&status(state, 0), 60_000),
+            None => dispatcher.extend(0, lease, 63_000, 60_000),
+        }
+        expire_leases(&mut dispatcher);
+        assert!(dispatcher.take_dead_letters().is_empty(), "{report:?}");
     }
 }
 
@@ -507,19 +543,20 @@ fn suspects_are_withheld_from_other_clients_for_a_minute_after_the_last_request_
 }
 
 #[test]
-fn a_suspect_that_crashed_alone_backs_off_and_never_runs_beside_a_long_job() {
+fn a_suspect_that_was_killed_alone_backs_off_and_then_waits_like_any_other() {
     let mut leader = leader_with_suspects();
     leader.dispatcher.set_max_attempts(0);
     leader.dispatcher.set_crash_backoff(Backoff { first_ms: 20_000, max_ms: 20_000 });
-    let (record, _) = leader.dispatcher.lease_suspect(&status(WorkerState::Empty, 0), LEASE_MS, 0).unwrap();
-    leader.dispatcher.extend(record.offset, record.lease, 0, 0);
-    leader.tick(0);
-    assert!((10_000..=20_000).contains(&leader.stored.retries[&0].due_ms));
-    for (now_ms, expected) in [(20_000, Some(2)), (49_000, None), (65_000, Some(1)), (END_MS, None)] {
-        leader.tick(now_ms);
-        let record = leader.receive(&status(WorkerState::Working, 600_000), 1, now_ms).0.pop();
-        assert_eq!(record.as_ref().map(|record| record.offset), expected, "{now_ms}");
-        if let Some(record) = record {
+    start_suspect(&mut leader.dispatcher);
+    let expiry_ms = expire_leases(&mut leader.dispatcher);
+    let due_ms = leader.dispatcher.next_event_ms().unwrap();
+    assert!((10_000..=20_000).contains(&(due_ms - expiry_ms)));
+    assert_eq!(leader.dispatcher.jobs_from(0).next().unwrap().state, JobState::Suspect);
+    for (waited_ms, expected) in [(0, vec![2]), (29_000, vec![]), (45_000, vec![0, 1])] {
+        leader.tick(due_ms + waited_ms);
+        let (records, _) = leader.receive(&status(WorkerState::Working, 600_000), 3, due_ms + waited_ms);
+        assert_eq!(records.iter().map(|record| record.offset).collect::<Vec<_>>(), expected, "{waited_ms}");
+        for record in records {
             leader.dispatcher.acknowledge(record.offset, record.lease);
         }
     }
