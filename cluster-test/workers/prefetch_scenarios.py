@@ -118,7 +118,7 @@ def check_crashes(fixture: ScenarioFixture, jobs: list[Document], mode: str, max
     for worker in workers[: len(fixture.drivers)]:
         # Suspects run one at a time, so the total time depends on how many records were prefetched.
         while backlogs[worker.queue]:
-            wait_until(f"{worker.queue} makes progress", supervise, worker.queue)
+            wait_until(f"{worker.queue} makes progress", supervise, worker.queue, backoff_secs=0.5)
         letters = fixture.dead_letters(worker)
         origins = sorted(letter["origin"] for letter in letters)
         worker.expect("dead letters", origins, sorted(f"{fixture.topic}/0@{job}" for job in crashing))
