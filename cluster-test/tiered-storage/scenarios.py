@@ -5,6 +5,7 @@ import json
 import os
 import signal
 import sys
+import textwrap
 import time
 import traceback
 from concurrent.futures import ThreadPoolExecutor
@@ -25,6 +26,8 @@ LARGE_BATCH = [100_000]
 TWO_CHUNKS = [900_000] * 6 + SMALL_BATCHES
 # Each scenario has its own brokers, proxy and prefix, and mostly waits for the brokers' timers.
 CONCURRENT_SCENARIOS = 3
+# A leader proposes entries only for this long after a follower has acknowledged one.
+LEADER_LEASE_SECS = 4
 
 
 def every_protocol() -> None:
@@ -54,8 +57,10 @@ def every_protocol() -> None:
 
 def leader_failure() -> None:
     """Kill the leader at each step of an upload. The next leader completes it."""
-    with tiered_cluster(3) as cluster:
+    # Only a kill may move the leadership. The other brokers detect it by their refused connections.
+    with tiered_cluster(3, peer={"dead_ms": "30s"}) as cluster:
         topic = TieredTopic(cluster)
+        topic.restore_preferred_leader()
         for name in ["000000", "000001", "index"]:
             for after_storing in [False, True]:
                 print(f"     leader-failure: {'after' if after_storing else 'before'} {name} is stored")
@@ -64,7 +69,7 @@ def leader_failure() -> None:
                 # The request of the dead leader arrives after its successor's upload.
                 held.released.set()
                 wait_until("the late request has finished", held.finished.is_set)
-        kill_before_commit(topic)
+        wait_until("a leader is killed with an uncommitted proposal", kill_before_commit, topic)
         kill_before_local_deletion(topic)
         check_cleanup(topic)
 
@@ -89,27 +94,37 @@ def fail_over(topic: TieredTopic, leader: int) -> None:
     topic.cluster.wait_for_health()
     topic.restore_preferred_leader()
     topic.move_to_remote_storage()
+    topic.wait_for_description('"local_retention_ms":"86400000"')
 
 
-def kill_before_commit(topic: TieredTopic) -> None:
-    """Kill a leader that has proposed its upload while the followers were paused."""
+def kill_before_commit(topic: TieredTopic) -> bool:
+    """Kill a leader that has proposed its upload while the followers were paused.
+
+    Return false if its lease expired before it could propose. The failover must succeed in either case.
+    """
     print("     leader-failure: before the upload is committed")
-    cluster, held = topic.cluster, HeldPut("/index", after_storing=True)
+    cluster, start, held = topic.cluster, topic.end, HeldPut("/index", after_storing=True)
     leader = upload_until(topic, held)
     followers = [cluster.pid(number) for number in {1, 2, 3} - {leader}]
-    entries = cluster.metric("altair_wal_entries_total", leader)
+    # The upload may have outlasted the lease, which this write renews.
+    topic.write(SMALL_BATCHES[:1])
     for follower in followers:
         os.kill(follower, signal.SIGSTOP)
+    lease_end = time.monotonic() + LEADER_LEASE_SECS
+    entries = cluster.metric("altair_wal_entries_total", leader)
     held.released.set()
-    wait_until(
-        "the leader has logged its proposal",
-        lambda: cluster.metric("altair_wal_entries_total", leader) > entries,
-    )
+
+    def has_proposed() -> bool:
+        return cluster.metric("altair_wal_entries_total", leader) > entries
+
+    wait_until("the leader has proposed or cannot", lambda: has_proposed() or time.monotonic() > lease_end)
+    was_proposed = has_proposed()
     cluster.kill(leader)
-    assert topic.end not in topic.first_offsets_on_disk()
+    assert topic.first_offsets_on_disk() == [start] * 2, "a segment was deleted before its commit"
     for follower in followers:
         os.kill(follower, signal.SIGCONT)
     fail_over(topic, leader)
+    return was_proposed
 
 
 def kill_before_local_deletion(topic: TieredTopic) -> None:
@@ -117,12 +132,13 @@ def kill_before_local_deletion(topic: TieredTopic) -> None:
     print("     leader-failure: before the local segment is deleted")
     held = HeldPut("/index", after_storing=True)
     leader = upload_until(topic, held)
+
+    def count_applied_changes() -> int:
+        return topic.cluster.log(leader).count(f"applied new topic configuration partition={topic.name}/0")
+
+    changes = count_applied_changes()
     topic.configure(local_retention_ms="1d")
-    path = f"/api/v1/topics/{topic.name}"
-    wait_until(
-        "the leader has the setting",
-        lambda: '"local_retention_ms":"86400000"' in topic.cluster.get(leader, path)[1],
-    )
+    wait_until("the leader's replica has the setting", lambda: count_applied_changes() > changes)
     held.released.set()
     wait_until("the upload is committed", lambda: topic.status().get("remote_end_offset") == topic.end)
     assert topic.end not in topic.first_offsets_on_disk()
@@ -241,19 +257,17 @@ def check_damage(topic: TieredTopic, name: str, is_missing: bool) -> None:
     replica_ids = {replica["replica_id"] for replica in topic.replicas().values()}
     key = next(key for key in topic.objects() if key.endswith(name))
     original, object_name = bucket.send("GET", key), key.removeprefix(topic.prefix)
+    # A failed read starts a scrub, which would rebuild an index before the readers have given up.
+    repair = topic.cluster.proxy.held_put = HeldPut(key, after_storing=False, holds_all=True)
     if is_missing:
         bucket.send("DELETE", key)
     else:
         bucket.send("PUT", key, original[:-1] + bytes([original[-1] ^ 1]))
-    # This read comes first, because any failed read can lead to the repair of an index.
     assert object_name in (message := remote_read_error(topic)), message
     waiting_consumer = topic.consumer()
     result = topic.cluster.run("consume", topic.name, "--timeout", "5s")
-    if name == "index" and result.returncode == 0:
-        # The failed read starts a scrub, which can rebuild an index while this consumer waits.
-        assert len(result.stdout.splitlines()) == len(topic.committed), result
-    else:
-        assert result.returncode == 6 and object_name in result.stderr, result
+    assert result.returncode == 6 and object_name in result.stderr, result
+    repair.released.set()
     topic.write(SMALL_BATCHES)
     topic.check_kafka(len(SMALL_BATCHES))
     bucket.send("PUT", key, original)
@@ -335,6 +349,16 @@ def plaintext_objects(prefix: str) -> list[str]:
     return [key for key in bucket.list_objects(prefix) if MARKER.encode() in bucket.send("GET", key)]
 
 
+def summarize(error: Exception) -> str:
+    """Describe an exception in one line, with the calls in this directory that led to it."""
+    calls = " > ".join(
+        f"{frame.name}:{frame.lineno}"
+        for frame in traceback.extract_tb(error.__traceback__)[1:]
+        if os.path.dirname(frame.filename) == os.path.dirname(__file__)
+    )
+    return f"{calls}: {type(error).__name__}: {' '.join(str(error).split())[:250]}"
+
+
 def main() -> None:
     """Run the scenarios named on the command line, or all of them."""
     # The longest scenarios start first.
@@ -354,14 +378,15 @@ def main() -> None:
     failed = []
 
     def run(name: str) -> None:
-        started, error = time.monotonic(), ""
+        started, details = time.monotonic(), ""
         try:
             scenarios[name]()
-        except Exception:
-            error = traceback.format_exc()
-            failed.append(name)
+        except Exception as error:
+            # The margin keeps the traceback out of the runner's short summary, which must fit every failure.
+            details = textwrap.indent(traceback.format_exc(), "  | ")
+            failed.append(f"FAIL {name} ({time.monotonic() - started:.0f} s): {summarize(error)}")
         sys.stdout.write(
-            f"{error}{'FAIL' if error else 'ok  '} {name} ({time.monotonic() - started:.0f} s)\n"
+            f"{details}{'fail' if details else 'ok  '} {name} ({time.monotonic() - started:.0f} s)\n"
         )
 
     names = sys.argv[1:] or list(scenarios)
@@ -371,7 +396,8 @@ def main() -> None:
         run(name)
     with ThreadPoolExecutor(CONCURRENT_SCENARIOS) as pool:
         list(pool.map(run, [name for name in names if name not in exclusive]))
-    sys.exit(f"failed: {', '.join(failed)}" if failed else 0)
+    sys.stdout.flush()
+    sys.exit("\n".join(failed) or 0)
 
 
 if __name__ == "__main__":

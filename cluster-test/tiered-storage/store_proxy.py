@@ -28,6 +28,8 @@ class HeldPut:
 
     suffix: str
     after_storing: bool
+    holds_all: bool = False
+    """Whether later matching requests are held as well."""
     reached: threading.Event = field(default_factory=threading.Event)
     released: threading.Event = field(default_factory=threading.Event)
     finished: threading.Event = field(default_factory=threading.Event)
@@ -69,12 +71,13 @@ class StoreProxy(ThreadingHTTPServer):
                 self.state_changed.notify_all()
 
     def take_held_put(self, key: str) -> HeldPut | None:
-        """Return `held_put` to the first request that matches it."""
+        """Return `held_put` to a request that it must hold."""
         with self.state_changed:
             held = self.held_put
             if held is None or not key.endswith(held.suffix):
                 return None
-            self.held_put = None
+            if not held.holds_all:
+                self.held_put = None
             return held
 
 

@@ -10,7 +10,7 @@ from confluent_kafka import Consumer, KafkaError, Message, Producer, TopicPartit
 
 import bucket
 from harness.cluster import Document
-from harness.wait import TIMEOUT_SECS, wait_until
+from harness.wait import TIMEOUT_SECS, eventually, wait_until
 from tiered_cluster import TieredCluster
 
 # Every value starts with this text.
@@ -53,14 +53,17 @@ class TieredTopic:
 
     def restore_preferred_leader(self) -> None:
         """Return leadership to the preferred leader now, so that it does not move during a later step."""
-        preferred, path = self.status()["preferred_leader"], f"/api/v1/topics/{self.name}"
-        self.transfer_leader(preferred)
+        preferred = self.status()["preferred_leader"]
+        # The request can time out, or collide with the same transfer by the leader itself.
+        eventually(lambda: self.transfer_leader(preferred), retry_on=(RuntimeError,))
+        self.wait_for_description(f'"leader":{preferred},')
+
+    def wait_for_description(self, text: str) -> None:
+        """Wait until every broker's JSON description of the topic contains this text."""
+        path = f"/api/v1/topics/{self.name}"
         wait_until(
-            "every broker names the preferred leader",
-            lambda: all(
-                f'"leader":{preferred},' in self.cluster.get(broker.number, path)[1]
-                for broker in self.cluster.brokers
-            ),
+            f"every broker reports {text}",
+            lambda: all(text in self.cluster.get(broker.number, path)[1] for broker in self.cluster.brokers),
         )
 
     def replace_broker(self, number: int) -> None:
