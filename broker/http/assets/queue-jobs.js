@@ -138,7 +138,7 @@ function jobTable(queue, jobs, refresh) {
           formatNumber(job.attempts),
           formatDuration(job.age_ms),
           [
-            job.state === "retrying" && jobActionButton("retry", queue, position, refresh),
+            ["retrying", "suspect"].includes(job.state) && jobActionButton("retry", queue, position, refresh),
             jobActionButton("cancel", queue, position, refresh),
           ],
         ],

@@ -16,7 +16,7 @@ use super::webhooks::MockWebhookEndpoint;
 use crate::security::{self, allow_acl, broker_context, cert_principal, context_for};
 use crate::support::TEST_TIMEOUT;
 use crate::support::kafka::batch;
-use crate::support::rest::call;
+use crate::support::rest::{call, send};
 
 /// Subscribes an endpoint to `t`. A record that fails once goes to the topic `dead`.
 async fn subscribe(address: SocketAddr, name: &str, status: &'static str) -> MockWebhookEndpoint {
@@ -120,6 +120,63 @@ async fn redelivery_to_a_route_is_visible_in_its_destination() {
     wait_for_backlog(address, "archiver", 0).await;
     assert_eq!(act(address, "archiver", "retry", &["t/0@0"]).await, ["redelivered"]);
     assert_eq!(finish(address, "mail", 1).await, ["paid"]);
+    broker.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn copies_do_not_bypass_a_filter() {
+    let (broker, address) = start_with_topics(&["t", "dead"]).await;
+    let spec = |key: &str| json!({"name": "mail", "topics": ["t"], "dead_letters": "dead", "filter": format!("key = {key}")});
+    post(address, "queues", spec("mine")).await;
+    produce(address, "t", &["secret", "mine"]).await;
+    let headers = [("reason", "rejected"), ("queue", "mail"), ("origin", "t/0@0"), ("left-out", "value")]
+        .map(|(name, value)| json!({"key": format!("altair-dlq-{name}"), "value": value}));
+    post(address, "messages", json!({"topic": "dead", "key": "secret", "value": "x", "headers": headers})).await;
+    let leases = column(&receive(address, "mail", 1).await, "lease");
+    post(address, "queues/mail/settle", json!({"rejected": leases})).await;
+    wait_for(address, "dlq/dead", |page| page["letters"][1].is_object()).await;
+
+    let (status, problem) = send(address, "POST /api/v1/dlq/dead/redrive", json!({"queue": "mail"})).await;
+    assert_eq!(status, 409, "{problem}");
+    wait_for_dead_letter(address, "mail").await;
+    assert_eq!(finish(address, "mail", 1).await, ["mine"]);
+
+    assert!(call(address, "DELETE /api/v1/queues/mail", "", "").await.0 < 300);
+    post(address, "queues", spec("end")).await;
+    produce(address, "t", &["end"]).await;
+    assert_eq!(finish(address, "mail", 1).await, ["end"]);
+    broker.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn compacted_and_dead_letter_topics_get_no_copies_for_one_queue() {
+    let (broker, address) = start_with_topics(&["dead"]).await;
+    post(address, "topics", json!({"name": "t", "partitions": 1, "config": {"cleanup_policy": "compact"}})).await;
+    create_queue(address, "mail", "t").await;
+    post(address, "queues", json!({"name": "alert", "topics": ["dead"]})).await;
+    produce(address, "t", &["old"]).await;
+    reject_next(address, "mail").await;
+    let (status, problem) = send(address, "POST /api/v1/dlq/dead/redrive", json!({"queue": "mail"})).await;
+    assert_eq!(status, 409, "{problem}");
+    finish(address, "alert", 1).await;
+    assert_eq!(act(address, "alert", "retry", &["dead/0@0"]).await, ["conflict"]);
+    assert_eq!(post(address, "dlq/dead/redrive", json!({})).await["dead_letters"], 1);
+    broker.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn redrive_to_a_keyed_queue_keeps_the_order_of_a_key() {
+    let (broker, address) = start_with_topics(&["t", "dead"]).await;
+    post(address, "queues", json!({"name": "mail", "topics": ["t"], "dead_letters": "dead", "mode": "keyed-queue"})).await;
+    let values = ["a", "b", "c", "d", "e", "f", "g", "h"];
+    for (index, value) in values.iter().enumerate() {
+        post(address, "messages", json!({"topic": "t", "key": "k", "value": value})).await;
+        let leases = column(&receive(address, "mail", 1).await, "lease");
+        post(address, "queues/mail/settle", json!({"rejected": leases})).await;
+        wait_for(address, "dlq/dead", |page| page["letters"][index].is_object()).await;
+    }
+    post(address, "dlq/dead/redrive", json!({"queue": "mail"})).await;
+    assert_eq!(column(&read_topic(address, "t", 16).await, "value"), [values, values].concat());
     broker.stop().await;
 }
 

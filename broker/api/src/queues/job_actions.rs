@@ -172,7 +172,9 @@ impl QueueLayer {
             for (index, offset) in offsets.into_iter().enumerate() {
                 let result = match response.as_ref().map(|response| response.outcomes.get(index)) {
                     Ok(Some(number)) => JobOutcome::try_from(*number).map_err(|_| malformed_response()),
-                    Ok(None) => Err(no_record_error(&tp, offset)),
+                    Ok(None) => Err(no_record_error(&tp, offset).hint(
+                        "check the position; a record after an open transaction becomes a job when that transaction ends",
+                    )),
                     Err(error) => Err(error.clone()),
                 };
                 results.insert((tp.clone(), offset), result);
@@ -247,13 +249,6 @@ impl QueueLayer {
             let hint = "retry only the positions that failed, or the others are delivered twice";
             return reject(ErrorCode::Overloaded, "the request has run out of time", hint);
         }
-        if self.routing.topic(&self.access.deps().metadata.image(), &tp.topic)?.is_compacted() {
-            return reject(
-                ErrorCode::Conflict,
-                "its topic is compacted, and a copy would replace any newer value",
-                "produce the key's current value again; every reader of the topic gets it",
-            );
-        }
         let record = self.read_record(tp, *offset, context.deadline).await?;
         if let Some(reason) = RecordSelector::new(queue).skip_reason(&record) {
             let hint = "check the queue's name and the position";
@@ -261,7 +256,7 @@ impl QueueLayer {
         }
         let identity = RecordIdentity::new(&tp.topic, tp.partition, &record);
         let target = RedeliveryTarget {
-            queue: &queue.name.0,
+            queue,
             origin: identity.position(),
             timestamp_ms: Some(identity.timestamp_ms),
         };

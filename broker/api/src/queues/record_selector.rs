@@ -1,12 +1,13 @@
 //! Decides which records of its topics a queue delivers.
 
+use bytes::Bytes;
 use engine::queue::{Filter, QueueDefinition};
 use wire::record::OwnedRecord;
 
 use super::redelivery_headers::QUEUE_HEADER;
 use crate::header_text;
 
-/// Selects the records that match a queue's filter, and the copies that were written for that queue.
+/// Selects the records that match a queue's filter, except for the copies that were written for other queues.
 pub(crate) struct RecordSelector {
     queue: String,
     filter: Option<Filter>,
@@ -25,10 +26,13 @@ impl RecordSelector {
 
     /// Completes the sentence "The record ..." if the queue skips it.
     pub(crate) fn skip_reason(&self, record: &OwnedRecord) -> Option<&'static str> {
-        if let Some(queue) = header_text(&record.headers, QUEUE_HEADER) {
-            return (queue != self.queue).then_some("is a copy for another queue");
+        if header_text(&record.headers, QUEUE_HEADER).is_some_and(|queue| queue != self.queue) {
+            return Some("is a copy for another queue");
         }
-        let matches = self.filter.as_ref()?.matches(record.key.as_deref(), &record.headers);
-        (!matches).then_some("does not match the filter")
+        (!self.matches_filter(record.key.as_deref(), &record.headers)).then_some("does not match the filter")
+    }
+
+    pub(super) fn matches_filter(&self, key: Option<&[u8]>, headers: &[(String, Bytes)]) -> bool {
+        self.filter.as_ref().is_none_or(|filter| filter.matches(key, headers))
     }
 }

@@ -3,11 +3,14 @@
 use std::collections::BTreeSet;
 
 use engine::partition::run_blocking_in_place;
+use engine::queue::QueueDefinition;
 use engine::security::ResourceKind;
 use wire::api_error::ApiError;
+use wire::error_code::ErrorCode;
 use wire::ids::TopicPartition;
 
 use super::QueueLayer;
+use super::record_selector::RecordSelector;
 use super::redelivery_headers::{ORIGIN_HEADER, QUEUE_HEADER, TIMESTAMP_HEADER, is_redelivery_header};
 use crate::records::idempotency::IdempotencyKey;
 use crate::records::produce_types::EXPIRES_AT_HEADER;
@@ -18,7 +21,7 @@ const NAMES_PER_WARNING_MAX: usize = 10;
 
 /// The only queue that receives a copy.
 pub(super) struct RedeliveryTarget<'a> {
-    pub(super) queue: &'a str,
+    pub(super) queue: &'a QueueDefinition,
     /// The position of the original record.
     pub(super) origin: String,
     /// Its timestamp. Without it, the copy gets a webhook ID of its own.
@@ -36,11 +39,11 @@ impl QueueLayer {
         mut key: IdempotencyKey,
     ) -> Result<(), ApiError> {
         record.headers.retain(|(name, _)| name != EXPIRES_AT_HEADER && !is_redelivery_header(name));
-        if let Some(RedeliveryTarget { queue, origin, timestamp_ms }) = target {
-            let timestamp = timestamp_ms.map(|ms| (TIMESTAMP_HEADER, ms.to_string()));
-            let headers =
-                [(QUEUE_HEADER, queue.to_owned()), (ORIGIN_HEADER, origin)].into_iter().chain(timestamp);
-            record.headers.extend(headers.map(|(name, value)| (name.to_owned(), value.into())));
+        if let Some(target) = target {
+            let timestamp = target.timestamp_ms.map(|ms| (TIMESTAMP_HEADER, ms.to_string()));
+            let headers = [(QUEUE_HEADER, target.queue.name.0.clone()), (ORIGIN_HEADER, target.origin.clone())];
+            record.headers.extend(headers.into_iter().chain(timestamp).map(|(name, value)| (name.to_owned(), value.into())));
+            self.check_redelivery(&tp.topic, &record, &target)?;
             key = key.with_trusted_headers();
         }
         let (image, records) = (self.access.deps().metadata.image(), vec![record]);
@@ -48,6 +51,25 @@ impl QueueLayer {
             image.topic(&tp.topic).and_then(|topic| topic.partition(tp.partition)).map(|found| found.index);
         self.records.validate_schemas(&tp.topic, &records, validation_deadline())?;
         self.records.write_internal_records(&tp.topic, partition, records, &key).await.map(drop)
+    }
+
+    /// Rejects a copy that its queue would skip, or that would affect the other queues.
+    fn check_redelivery(&self, topic: &str, copy: &UnencodedRecord, target: &RedeliveryTarget<'_>) -> Result<(), ApiError> {
+        let image = self.access.deps().metadata.image();
+        let (reason, hint) = if self.routing.topic(&image, topic)?.is_compacted() {
+            (
+                "its topic is compacted, and a copy would replace any newer value",
+                "produce the key's current value again; every reader of the topic gets it",
+            )
+        } else if image.queues.values().any(|queue| queue.settings.dead_letters.as_deref() == Some(topic)) {
+            ("a copy in its topic would be another dead letter", "reset the queue's offsets instead")
+        } else if !RecordSelector::new(target.queue).matches_filter(copy.key.as_deref(), &copy.headers) {
+            ("it does not match the filter", "check the queue's filter")
+        } else {
+            return Ok(());
+        };
+        let message = format!("{} was not delivered again, because {reason}", target.origin);
+        Err(ApiError::new(ErrorCode::Conflict, message).hint(hint))
     }
 
     /// Warns about the readers that get copies in `topic` although the copies are not meant for them. `is_affected`

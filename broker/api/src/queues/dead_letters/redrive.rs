@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use engine::metadata::feature_level;
-use engine::queue::QueueDefinition;
+use engine::queue::{QueueDefinition, QueueMode};
 use futures::future::{BoxFuture, join_all};
 use tokio::time::Instant;
 use wire::api_error::ApiError;
@@ -59,6 +59,27 @@ enum DeadLetterAction {
 }
 
 impl DeadLetterAction {
+    fn target_queue(&self) -> Option<&QueueDefinition> {
+        match self {
+            Self::RedriveTo(queue) => Some(queue),
+            Self::Drop | Self::RedriveToAll => None,
+        }
+    }
+
+    /// Divides letters into sequences that may be redriven concurrently. A keyed queue gets each key's letters in order.
+    fn sequences<'a>(&self, letters: &'a [DeadLetter]) -> Vec<Vec<&'a DeadLetter>> {
+        let is_keyed = self.target_queue().is_some_and(|queue| queue.settings.mode == QueueMode::KeyedQueue);
+        let (mut by_key, mut sequences) = (BTreeMap::<&[u8], Vec<_>>::new(), Vec::new());
+        for letter in letters {
+            match letter.record.key.as_deref().filter(|_| is_keyed) {
+                Some(key) => by_key.entry(key).or_default().push(letter),
+                None => sequences.push(vec![letter]),
+            }
+        }
+        sequences.extend(by_key.into_values());
+        sequences
+    }
+
     /// True if the letter's webhook ID has to be taken from the original record.
     fn lacks_identity(&self, letter: &DeadLetter) -> bool {
         matches!(self, Self::RedriveTo(queue) if queue.settings.is_webhook()) && letter.identity.is_none()
@@ -111,17 +132,7 @@ impl QueueLayer {
             let concurrency = if reads_originals { LARGE_REDRIVE_CONCURRENCY } else { REDRIVE_CONCURRENCY };
             for chunk in letters.chunks(concurrency).filter(|_| !request.dry_run) {
                 match self.settle_chunk(&queue, chunk, &action, deadline).await {
-                    // A letter whose value is gone or invalid stays pending, and must not block the letters after it.
-                    Err(error)
-                        if matches!(
-                            error.code,
-                            ErrorCode::OffsetOutOfRange
-                                | ErrorCode::SchemaViolation
-                                | ErrorCode::RecordTooLarge
-                        ) =>
-                    {
-                        not_redriven = Some(error)
-                    }
+                    Err(error) if affects_one_letter(&error) => not_redriven = Some(error),
                     result => result?,
                 }
             }
@@ -146,7 +157,7 @@ impl QueueLayer {
             _ if !request.redrive => Ok(DeadLetterAction::Drop),
             "" => Ok(DeadLetterAction::RedriveToAll),
             name => {
-                // The copy passes the queue's filter, and the caller may have written the dead letter.
+                // The caller may have written the dead letter.
                 self.access.authorize(context, Operation::RetryJobs, name)?;
                 let unsupported =
                     "dead letters cannot be redriven to one queue until the cluster upgrade is finalized";
@@ -188,19 +199,32 @@ impl QueueLayer {
         action: &DeadLetterAction,
         deadline: Instant,
     ) -> Result<(), ApiError> {
-        let sent = letters.iter().map(|letter| async move {
-            match action {
-                DeadLetterAction::Drop => (letter, Ok(())),
-                _ => (letter, self.redrive_letter(queue, letter, action, deadline).await),
-            }
-        });
-        let (mut acked, mut failure) = (BTreeMap::<TopicPartition, Vec<u64>>::new(), None);
-        for (letter, sent) in join_all(sent).await {
+        let mut sent = Vec::new();
+        for sequence in action.sequences(letters) {
+            sent.push(async move {
+                let mut results = Vec::new();
+                for letter in sequence {
+                    let result = match action {
+                        DeadLetterAction::Drop => Ok(()),
+                        _ => self.redrive_letter(queue, letter, action, deadline).await,
+                    };
+                    let ends_request = result.as_ref().is_err_and(|error| !affects_one_letter(error));
+                    results.push((letter, result));
+                    if ends_request {
+                        break;
+                    }
+                }
+                results
+            });
+        }
+        let (mut acked, mut failure) = (BTreeMap::<TopicPartition, Vec<u64>>::new(), None::<ApiError>);
+        for (letter, sent) in join_all(sent).await.into_iter().flatten() {
             match sent {
                 Ok(()) => {
                     acked.entry(letter.topic_partition.clone()).or_default().push(letter.record.offset.0)
                 }
-                Err(error) => failure = Some(error),
+                Err(error) if failure.as_ref().is_none_or(affects_one_letter) => failure = Some(error),
+                Err(_) => {}
             }
         }
         for (tp, offsets) in acked {
@@ -231,8 +255,8 @@ impl QueueLayer {
         }
         headers.retain(|(name, _)| name != OMITTED_HEADER);
         let record = UnencodedRecord { key, value, headers, ..UnencodedRecord::default() };
-        let target = matches!(action, DeadLetterAction::RedriveTo(_)).then(|| RedeliveryTarget {
-            queue: &letter.queue,
+        let target = action.target_queue().map(|queue| RedeliveryTarget {
+            queue,
             origin: identity.as_ref().map_or_else(|| letter.origin.clone(), RecordIdentity::position),
             timestamp_ms: identity.map(|identity| identity.timestamp_ms),
         });
@@ -261,6 +285,11 @@ impl QueueLayer {
             && (record.value == letter.record.value || lacks_value(letter));
         Ok(is_same.then_some(record))
     }
+}
+
+/// True if the letter stays pending, but must not block the letters after it.
+fn affects_one_letter(error: &ApiError) -> bool {
+    matches!(error.code, ErrorCode::OffsetOutOfRange | ErrorCode::SchemaViolation | ErrorCode::RecordTooLarge | ErrorCode::Conflict)
 }
 
 fn missing_value_error(letter: &DeadLetter) -> ApiError {
