@@ -49,6 +49,24 @@ async fn jobs_of_all_leaders_are_listed_in_pages() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn explain_distinguishes_a_postponed_job_from_a_failed_one() {
+    let brokers = cluster(1).await;
+    let address = http(&brokers[0]);
+    post(address, "topics", json!({"name": "t", "partitions": 1})).await;
+    produce(address, "t", &["a"]).await;
+    for (queue, verb) in [("postponing", "release --after 1h"), ("failing", "fail")] {
+        post(address, "queues", json!({"name": queue, "topics": ["t"], "backoff": "1h..1h"})).await;
+        let received = receive(address, queue, 1).await;
+        run_ok(&brokers[0], &format!("queue {verb} {queue} {}", received[0]["lease"].as_str().unwrap())).await;
+    }
+    // Both queues hold the same record, so it becomes old enough for a diagnosis in both at once.
+    for (queue, state) in [("failing", "stopped"), ("postponing", "ok")] {
+        let path = format!("/api/v1/explain/queue/{queue}");
+        poll_until(async || get(address, &path).await.1, |diagnosis| diagnosis["state"] == state).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn only_a_crash_in_isolation_exhausts_a_record_through_any_broker() {
     let brokers = cluster(2).await;
     let topic =

@@ -358,6 +358,8 @@ facts! {
         leased: u64,
         /// Number of backlog records that are awaiting a retry.
         waiting: u64,
+        /// Number of `waiting` records that a worker has released with a delay, and that have never failed.
+        postponed: u64,
         /// Age of the oldest unacknowledged record, in milliseconds.
         oldest_ms: u64,
         /// Number of dead-lettered records.

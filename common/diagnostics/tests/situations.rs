@@ -118,6 +118,20 @@ fn incomplete_facts_are_not_reported_as_healthy() {
 }
 
 #[test]
+fn endpoint_is_ruled_out_only_if_its_latest_request_succeeded() {
+    for (endpoint, expected) in [
+        (json!({}), false),
+        (json!({"failed": 2, "error": "status 500"}), false),
+        (json!({"failed": 2, "delivered": 9, "error": "status 500"}), false),
+        (json!({"failed": 2, "delivered": 9}), true),
+    ] {
+        let facts = json!({"facts": 1, "queues": {"s": {"dead": 1, "endpoint": endpoint}}}).to_string();
+        let diagnosis = explain(&Facts::from_json(&facts).unwrap(), &parse_subject("subscription s"));
+        assert_eq!(diagnosis.ruled_out.iter().any(|text| text.contains("endpoint")), expected, "{facts}");
+    }
+}
+
+#[test]
 fn previous_top_cause_stays_first_while_present() {
     let facts = r#"{"facts": 1, "time_ms": 1000000, "brokers": {"1": {"clock_off_ms": 9000000}, "2": {"presence": "down"}, "3": {"bytes_in": 1}}}"#;
     let mut diagnosis = explain(&Facts::from_json(facts).unwrap(), &parse_subject("cluster"));

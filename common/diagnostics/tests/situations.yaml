@@ -349,6 +349,26 @@
     queues:
       mail: { open: 9, leased: 6, suspects: 3, oldest_ms: 90000 }
 
+- explain: subscription s
+  expect: dead-endpoint
+  also: []
+  certainty: likely
+  says: [status 500, 1 record went to the dead-letter queue]
+  facts: { queues: { s: { dead: 1, endpoint: { error: status 500, failed: 2 } } } }
+
+- explain: subscription s
+  expect: poison-record
+  also: []
+  says: [status 500]
+  facts: { queues: { s: { dead: 1, endpoint: { error: status 500, failed: 2, delivered: 1 } } } }
+
+# Postponed jobs are healthy, and do not hide the problems of other jobs.
+- { explain: queue q, expect: nothing, facts: { queues: { q: { open: 1, waiting: 1, postponed: 1, oldest_ms: 90000 } } } }
+- { explain: queue q, expect: nothing, facts: { queues: { q: { open: 3, leased: 2, waiting: 1, postponed: 1, oldest_ms: 90000 } } } }
+- { explain: queue q, expect: nothing, facts: { queues: { q: { open: 3, waiting: 2, postponed: 2, has_idle_workers: true, oldest_ms: 90000 } } } }
+- { explain: queue q, expect: poison-record, facts: { queues: { q: { open: 3, waiting: 3, postponed: 2, oldest_ms: 90000 } } } }
+- { explain: queue q, expect: nobody-reads, facts: { queues: { q: { open: 9, waiting: 1, postponed: 1, oldest_ms: 90000 } } } }
+
 # Long jobs are healthy.
 - { explain: queue q, expect: nothing, says: ['old; 3 in flight.'], facts: { queues: { q: { open: 3, leased: 3, oldest_ms: 26000 } } } }
 - { explain: queue q, expect: nothing, facts: { queues: { q: { open: 30, leased: 29, has_idle_workers: true, oldest_ms: 26000 } } } }

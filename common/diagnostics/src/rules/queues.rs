@@ -20,7 +20,7 @@ const MAX_DRAIN_MS: u64 = 3_600_000;
 /// Diagnoses a queue. It is lagging once its oldest unacknowledged record is at least `lag_threshold_ms` old.
 pub(super) fn diagnose(facts: &Facts, name: &str, lag_threshold_ms: u64) -> RuleFindings {
     let Some(queue) = facts.queues.get(name) else { return RuleFindings::default() };
-    let is_lagging = queue.open > 0 && queue.oldest_ms >= lag_threshold_ms;
+    let is_lagging = queue.open > queue.postponed && queue.oldest_ms >= lag_threshold_ms;
     let mut findings = partition_findings(facts, queue, lag_threshold_ms, is_lagging);
     // Workers cannot settle records of a partition without a majority, nor receive unreadable ones.
     let blockers =
@@ -59,19 +59,14 @@ pub(super) fn diagnose(facts: &Facts, name: &str, lag_threshold_ms: u64) -> Rule
     findings.causes.extend(blocking.map(|record| blocking_key(name, record)));
     let mut findings = findings.merge(rate_findings(name, queue, is_lagging));
     match &queue.endpoint {
-        Some(endpoint) => match failing_endpoint(name, queue, endpoint) {
-            Some(cause) => findings.causes.push(cause),
-            None => findings
-                .ruled_out
-                .push(format!("the endpoint ({} succeeded)", pluralize(endpoint.delivered, "request"))),
-        },
+        Some(endpoint) => findings = findings.merge(endpoint_findings(name, queue, endpoint)),
         None if blocking.is_some() || (retries_rejected && queue.waiting >= queue.open) => {}
         None if is_lagging => findings.causes.extend(worker_cause(facts, name, queue, has_expired_leases)),
         None => {}
     }
     findings.causes.extend((is_lagging && queue.suspects > 0).then(|| waiting_suspects(name, queue)));
     if queue.dead > 0 && findings.causes.iter().all(|cause| cause.code == Code::LogTopicMissing.name()) {
-        let text = format!("{} went to the dead-letter queue", pluralize(queue.dead, "record"));
+        let text = dead_letter_summary(queue);
         findings
             .causes
             .push(Cause::new(Code::PoisonRecord, text).with_next_command("altair-cli dlq list".to_owned()));
@@ -81,14 +76,14 @@ pub(super) fn diagnose(facts: &Facts, name: &str, lag_threshold_ms: u64) -> Rule
 
 /// Explains the old backlog of a queue whose records are received by workers.
 fn worker_cause(facts: &Facts, name: &str, queue: &Queue, has_expired_leases: bool) -> Option<Cause> {
-    let Queue { open, leased, waiting, suspects, has_idle_workers, is_rate_limited, .. } = *queue;
+    let Queue { open, leased, waiting, postponed, suspects, has_idle_workers, is_rate_limited, .. } = *queue;
     let has_workers = leased > 0 || has_idle_workers || is_rate_limited;
     if let Some(suspect) = queue.top_suspect.as_ref().filter(|_| !has_workers) {
         return Some(crashing_record(name, suspect));
     }
     // Beside long jobs, a few records are always being committed, or wait for a running job with their key.
-    let keeps_up = has_idle_workers && waiting == 0 && leased >= open.div_ceil(2);
-    if is_rate_limited || keeps_up || suspects + leased >= open {
+    let keeps_up = has_idle_workers && waiting <= postponed && leased + postponed >= open.div_ceil(2);
+    if is_rate_limited || keeps_up || suspects + leased + postponed >= open {
         return None;
     }
     Some(if (has_idle_workers || waiting >= open) && !has_expired_leases {
@@ -172,7 +167,7 @@ fn busy_workers(name: &str, queue: &Queue) -> Cause {
 
 /// Explains a backlog that more workers would not reduce.
 fn idle_workers(name: &str, queue: &Queue) -> Cause {
-    let Queue { leased, waiting, suspects, .. } = *queue;
+    let Queue { leased, waiting, postponed, suspects, .. } = *queue;
     let counts = format_counts(&[
         (leased, "in flight"),
         (waiting, "waiting for a retry"),
@@ -182,7 +177,7 @@ fn idle_workers(name: &str, queue: &Queue) -> Cause {
         "workers are idle, because nothing can be delivered out of {}{counts}",
         pluralize(queue.open, "unacknowledged record")
     );
-    let code = if leased >= waiting + suspects { Code::SlowHandler } else { Code::PoisonRecord };
+    let code = if leased + postponed >= waiting + suspects { Code::SlowHandler } else { Code::PoisonRecord };
     Cause::new(code, text)
         .with_certainty(Certainty::Likely)
         .with_next_command(format!("altair-cli queue jobs {}", shell_quote(name)))
@@ -256,11 +251,31 @@ fn backlog_summary(queue: &Queue, is_blocked: bool) -> String {
     )
 }
 
+fn dead_letter_summary(queue: &Queue) -> String {
+    format!("{} went to the dead-letter queue", pluralize(queue.dead, "record"))
+}
+
+/// Reports a failing endpoint. An endpoint is ruled out only if its latest request succeeded.
+fn endpoint_findings(name: &str, queue: &Queue, endpoint: &Endpoint) -> RuleFindings {
+    let mut findings = RuleFindings::default();
+    if let Some(cause) = failing_endpoint(name, queue, endpoint) {
+        findings.causes.push(cause);
+    } else if let Some(error) = &endpoint.error {
+        findings.lines.push(format!("The latest delivery to {} failed: {error}", endpoint.address));
+    } else if endpoint.delivered > 0 {
+        let requests = pluralize(endpoint.delivered, "request");
+        findings.ruled_out.push(format!("the endpoint ({requests} succeeded)"));
+    }
+    findings
+}
+
 fn failing_endpoint(name: &str, queue: &Queue, endpoint: &Endpoint) -> Option<Cause> {
     let attempts = endpoint.delivered + endpoint.failed;
     let is_failing =
         queue.open > 0 && endpoint.error.is_some() && percent(endpoint.failed, attempts) >= FAILURE_PERCENT;
-    if !endpoint.is_open && !is_failing {
+    let is_proven = endpoint.is_open || is_failing;
+    let has_only_dead_letters = queue.dead > 0 && endpoint.delivered == 0 && endpoint.error.is_some();
+    if !is_proven && !has_only_dead_letters {
         return None;
     }
     let since = endpoint.since_ms.map(|ms| format!(" since {}", format_time_of_day(ms))).unwrap_or_default();
@@ -271,5 +286,10 @@ fn failing_endpoint(name: &str, queue: &Queue, endpoint: &Endpoint) -> Option<Ca
     } else {
         format!("altair-cli sub test {}", shell_quote(name))
     };
-    Some(Cause::new(Code::DeadEndpoint, text).with_since(endpoint.since_ms).with_next_command(next))
+    let cause = Cause::new(Code::DeadEndpoint, text).with_since(endpoint.since_ms).with_next_command(next);
+    if is_proven {
+        return Some(cause);
+    }
+    // Without a backlog, no further request shows whether the endpoint or the records were at fault.
+    Some(cause.with_certainty(Certainty::Likely).effects(vec![dead_letter_summary(queue)]))
 }

@@ -285,6 +285,30 @@ impl Api {
         })
     }
 
+    /// Counts the jobs of an old backlog that workers have postponed without a failure. Only one page of jobs is
+    /// examined. If all of them are postponed, the rest are assumed to be too.
+    async fn count_postponed_jobs(&self, queue: &QueueDescription, deadline: Instant) -> u64 {
+        let statuses = || queue.partitions.iter().filter_map(|entry| entry.result.as_ref().ok());
+        let waiting: u64 = statuses().map(|status| status.waiting).sum();
+        let is_old = statuses().any(|status| status.oldest_ms >= LAG_THRESHOLD_MS);
+        if waiting == 0 || !is_old || queue.queue.settings.push.is_some() {
+            return 0;
+        }
+        let request = ListQueueJobsRequest {
+            queue: queue.queue.name.0.clone(),
+            state: "retrying".to_owned(),
+            ..ListQueueJobsRequest::default()
+        };
+        let context = RequestContext::internal("explain", deadline);
+        let Ok(Ok(page)) = timeout_at(deadline, self.queues.list_queue_jobs(&context, request)).await else {
+            return 0;
+        };
+        let now_ms = self.access.now_ms();
+        let not_due = page.jobs.iter().filter(|job| job.next_delivery_ms.is_some_and(|ms| ms > now_ms));
+        let count = not_due.filter(|job| job.failures == 0).count();
+        if count == page.jobs.len() && !page.next.is_empty() { waiting } else { waiting.min(count as u64) }
+    }
+
     async fn queue_facts(
         &self,
         image: &MetadataImage,
@@ -312,6 +336,7 @@ impl Api {
                     Ok(described) => Queue {
                         blocking: self.blocking_record_facts(&described, deadline).await,
                         top_suspect: self.top_suspect_facts(&described, deadline).await,
+                        postponed: self.count_postponed_jobs(&described, deadline).await,
                         ..self::queue_to_facts(described, self.access.now_ms())
                     },
                     // Internal queues cannot be described, so skip them.
