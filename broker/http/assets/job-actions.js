@@ -36,7 +36,7 @@ const OUTCOME_TEXTS = {
   finished: "has already finished",
   retried: "will be retried now",
   redelivered: "will be delivered again",
-  cancelled: "was canceled",
+  cancelled: "was cancelled",
 };
 
 /**

@@ -63,6 +63,8 @@ async fn redrive_reaches_one_queue_or_warns_about_the_others() {
         run_ok(&broker, &format!("queue create {queue} --topic t --dlq dead")).await;
         settle_next(&broker, queue, "reject").await;
     }
+    let notes = String::from_utf8(run(&broker, "dlq list dead", "").await.stderr).unwrap();
+    assert!(notes.contains("--queue billing") && notes.contains("--queue shipping"), "{notes}");
     let listed = run_json(&broker, "dlq list dead --queue shipping").await;
     assert_eq!(
         (&listed["letters"][0]["group_id"], &listed["letters"][1]),

@@ -21,6 +21,8 @@ use crate::value_syntax::{self, format_count, pluralize};
 
 /// Maximum number of dead letters per response. Each one contains its full record.
 const PAGE_SIZE: usize = 100;
+/// Maximum number of queues for which a listing suggests a redrive.
+const MAX_REDRIVE_NOTES: usize = 5;
 
 pub(crate) async fn run(context: &CommandContext, command: DlqCommand) -> Result<(), CommandFailure> {
     let kind = match &command {
@@ -98,19 +100,27 @@ fn with_list_note(
     found: &[pb::DeadLetter],
     is_complete: bool,
 ) -> CommandOutput {
-    match (found.first(), is_complete) {
-        (None, _) => view.note(format!("no matching dead letters in {topic}")),
-        (Some(first), true) => {
-            view.note(match shell_quote(&first.queue).filter(|_| !first.queue.is_empty()) {
-                Some(queue) => format!("next: altair-cli dlq redrive {topic} --queue {queue} --dry-run"),
-                None => format!("next: altair-cli dlq redrive {topic} --dry-run"),
-            })
-        }
-        (_, false) => view.note(format!(
+    match (found.is_empty(), is_complete) {
+        (true, _) => view.note(format!("no matching dead letters in {topic}")),
+        (false, true) => with_redrive_notes(view, topic, found),
+        (false, false) => view.note(format!(
             "more than {} dead letters match: increase -n to see more",
             format_count(found.len() as u64)
         )),
     }
+}
+
+/// Suggests a redrive for each queue that has dead letters in `found`.
+fn with_redrive_notes(mut view: CommandOutput, topic: &str, found: &[pb::DeadLetter]) -> CommandOutput {
+    let queues: BTreeSet<&str> = found.iter().map(|letter| letter.queue.as_str()).collect();
+    for name in queues.iter().take(MAX_REDRIVE_NOTES) {
+        view = view.note(match shell_quote(name).filter(|_| !name.is_empty()) {
+            Some(queue) => format!("next: altair-cli dlq redrive {topic} --queue {queue} --dry-run"),
+            None => format!("next: altair-cli dlq redrive {topic} --dry-run"),
+        });
+    }
+    let omitted = queues.len().saturating_sub(MAX_REDRIVE_NOTES) as u64;
+    view.note_if(omitted > 0, format!("and likewise for {}", pluralize(omitted, "other queue")))
 }
 
 /// Fetches the first `count` dead letters that match `filter`. The returned flag is true if there are no
