@@ -130,6 +130,7 @@ async fn run_rolling_upgrade(version: &str, level: u32) -> Result<()> {
         restart_with_binary(&mut cluster, &client, id, binary).await?;
         commit_transfer_if_supported(&client, level).await?;
     }
+    cluster.create_topic(&client, "dead", PARTITIONS, 3).await?;
     finalize_and_check_features(&client, level).await?;
     // After finalization, brokers store data in the new formats. Broker 1 must be able to read that data when
     // it restarts.
@@ -178,20 +179,25 @@ async fn finalize_and_check_features(client: &Client, level: u32) -> Result<()> 
     check_job_features(client, NEWEST).await
 }
 
-/// Checks that a queue's rate and the job actions are available exactly from their feature level on.
+/// Checks that rates, log topics and the job actions are available exactly from their feature level on.
 async fn check_job_features(client: &Client, level: u32) -> Result<()> {
     if level < QUEUE_RATES - 1 {
         return Ok(());
     }
     let (queues, name) = (client.queues(), format!("jobs-{level}"));
-    let settings = Some(pb::QueueSettings { topics: vec!["accounts".into()], ..Default::default() });
+    let (topics, dead_letters) = (vec!["accounts".into()], Some("dead".into()));
+    let settings = Some(pb::QueueSettings { topics, dead_letters, ..Default::default() });
     queues.create_queue(pb::CreateQueueRequest { name: name.clone(), settings, dry_run: false }).await?;
     let (mut put, mut options) = (pb::PutQueueRequest::default(), pb::QueueOptions::default());
     options.rate = Some("100/m".into());
     (put.name, put.exists, put.options) = (name.clone(), true, Some(options));
     let (mut cancel, mut retry) = (pb::CancelJobsRequest::default(), pb::RetryJobsRequest::default());
     (cancel.queue, cancel.positions) = (name.clone(), vec!["accounts/0@0".into()]);
-    (retry.queue, retry.positions) = (name, cancel.positions.clone());
+    (retry.queue, retry.positions) = (name.clone(), cancel.positions.clone());
+    let selection =
+        pb::SettleDeadLettersRequest { topic: "dead".into(), redrive: true, dry_run: true, ..Default::default() };
+    let mut redrive = pb::ResolveDeadLettersRequest::default();
+    (redrive.selection, redrive.queue) = (Some(selection), name);
     let succeeded = |response: pb::JobActionResponse| response.results[0].error.is_none();
     let results = [
         queues
@@ -200,11 +206,25 @@ async fn check_job_features(client: &Client, level: u32) -> Result<()> {
             .map(|queue| queue.options.is_some_and(|options| options.rate() == "100/m")),
         queues.cancel_jobs(cancel).await.map(succeeded),
         queues.retry_jobs(retry).await.map(succeeded),
+        queues.resolve_dead_letters(redrive).await.map(|response| response.letters == 0),
     ]
     .map(|result| result.map_err(|error| error.into_api().code));
     let expected = if level < QUEUE_RATES { Err(ErrorCode::NotSupported) } else { Ok(true) };
-    ensure!(results == [expected; 3], "at level {level}: {results:?}");
+    ensure!(results == [expected; 4], "at level {level}: {results:?}");
+    ensure!(supports_log_topic(client).await == expected.is_ok(), "log topic at level {level}");
     Ok(())
+}
+
+/// Returns whether the cluster supports a webhook's log topic.
+async fn supports_log_topic(client: &Client) -> bool {
+    let push = Some(pb::PushSettings { url: Some("http://127.0.0.1:9".into()), ..Default::default() });
+    let (mut put, mut options) = (pb::PutQueueRequest::default(), pb::QueueOptions::default());
+    options.log_topic = Some("accounts".into());
+    put.settings = Some(pb::QueueSettings { topics: vec!["orders".into()], push, ..Default::default() });
+    (put.name, put.dry_run, put.options) = ("logged".into(), true, Some(options));
+    // The URL is checked after the feature level, and may be rejected as a disallowed address.
+    let rejection = client.queues().put_queue(put).await.map_err(ClientError::into_api).err();
+    rejection.is_none_or(|error| error.code != ErrorCode::NotSupported)
 }
 
 /// Returns whether the cluster supports webhook delivery settings such as `max_in_flight`.
