@@ -20,25 +20,12 @@ def create_resources() -> None:
     table = {"cleanup_policy": "compact", "key_index": "true"}
     # A TTL only hides a key. Retention frees its space, and must exceed the longest TTL.
     expiring = table | {"cleanup_policy": "compact,delete", "retention_ms": "2d"}
-    for topic, config in (
-        ("unconfirmed", table),
-        ("results", expiring),
-        ("waiting", expiring),
-    ):
+    for topic, config in (("unconfirmed", table), ("results", expiring), ("waiting", expiring)):
         client.create_topic(topic, partitions=1, config=config, exist_ok=True)
-    existing = [
-        queue["name"]
-        for queue in client.request("GET", "/queues?workers_only=true")["queues"]
-    ]
+    existing = [queue["name"] for queue in client.request("GET", "/queues?workers_only=true")["queues"]]
     if "jobs" not in existing:
-        retries = {
-            "max_attempts": 3,
-            "backoff": "200ms..1m",
-            "dead_letters": "jobs.dlq",
-        }
-        client.request(
-            "POST", "/queues", {"name": "jobs", "topics": ["jobs"], **retries}
-        )
+        retries = {"max_attempts": 3, "backoff": "200ms..1m", "dead_letters": "jobs.dlq"}
+        client.request("POST", "/queues", {"name": "jobs", "topics": ["jobs"], **retries})
     if "failures" not in existing:
         client.request("POST", "/queues", {"name": "failures", "topics": ["jobs.dlq"]})
 
@@ -59,9 +46,7 @@ def get_result(result_id: str) -> object:
 def welcome_once(email: str) -> bool:
     """Add one job per address, even if the form is submitted twice. Return False for a duplicate."""
     once = f"welcome-{uuid.uuid5(uuid.NAMESPACE_URL, email)}"
-    return not client.produce(
-        "jobs", email, headers={"job": "welcome"}, idempotency_key=once
-    ).duplicate
+    return not client.produce("jobs", email, headers={"job": "welcome"}, idempotency_key=once).duplicate
 
 
 def request_sync(email: str) -> None:
@@ -93,9 +78,7 @@ def add_customer(customer: str, url: str) -> str:
     """Subscribe a customer's endpoint to that customer's events, and return its signing secret."""
     # The name becomes part of a filter, so it must not be able to add a condition.
     if not re.fullmatch("[a-z0-9-]+", customer):
-        raise ValueError(
-            "a customer's name can have only lowercase letters, digits and hyphens"
-        )
+        raise ValueError("a customer's name can have only lowercase letters, digits and hyphens")
     subscription = {
         "name": f"customer-{customer}",
         "topics": ["events"],
@@ -157,11 +140,7 @@ def handle(message: QueueMessage) -> None:
     result: dict[str, object]
     if message.queue == "failures":
         # Unlike an except clause, the dead letters also cover jobs that crash their worker.
-        result = {
-            "error": str(
-                headers.get("altair-dlq-error") or headers["altair-dlq-reason"]
-            )
-        }
+        result = {"error": str(headers.get("altair-dlq-error") or headers["altair-dlq-reason"])}
     elif handler := HANDLERS.get(headers.get("job")):
         result = {"value": handler(message.text())}
     else:
