@@ -6,7 +6,8 @@ export CARGO_TARGET_DIR PATH=$CARGO_TARGET_DIR/tools/bin:$PATH
 target=$CARGO_TARGET_DIR repository_root=$PWD
 # Property tests use a fixed seed here. A plain `cargo test` generates new inputs on each run.
 export PROPTEST_RNG_SEED=1
-if [ "${CI:-}" = true ]; then export ALTAIR_FORBID_SKIPS=1 CARGO_INCREMENTAL=0; fi
+# Without incremental compilation, one codegen unit per crate takes the least CPU time.
+if [ "${CI:-}" = true ]; then export ALTAIR_FORBID_SKIPS=1 CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_CODEGEN_UNITS=1; fi
 # Selects the cases of randomized tests, so that they vary between commits but are reproducible.
 : "${ALTAIR_SEED:=$((16#$(git rev-parse --short=6 HEAD 2>/dev/null || echo 1) % 1000000))}"
 [[ $ALTAIR_SEED =~ ^(0|[1-9][0-9]{0,14})$ ]] || { echo "ALTAIR_SEED must be a number without a sign or leading zeros" >&2 && exit 2; }

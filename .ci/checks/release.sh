@@ -27,6 +27,7 @@ check_sdk_compatibility() {
   require_fixtures
   checksum=$({
     find {client,wire}/{src,Cargo.toml} wire/{build.rs,proto,exhaustive-messages.txt} clients/compat/*/{src,Cargo.toml} -type f | LC_ALL=C sort | xargs cat
+    find "$fixtures"/*/ -maxdepth 1 -name '*.rs' | LC_ALL=C sort | xargs cat
     sed -n '/^\[workspace.package\]/,/^\[workspace.lints/p' Cargo.toml
   } | sha256sum | cut -d ' ' -f 1)
   if ! is_full && [ "$checksum" = "$(cat .ci/sdk-checksum)" ]; then

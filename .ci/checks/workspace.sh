@@ -6,9 +6,11 @@ check_tools() { bash .ci/tools "$target/tools" "$size"; }
 
 define build quick 'All Rust code compiles without a warning from Clippy'
 check_build() {
+  .ci/dependency-cache restore "$target/debug" || echo "the dependency cache was not restored"
   cargo_test --no-run --lib --examples --test '*' --bench '*'
   # `--bins` would also build the binaries that have no tests as tests.
   cargo_test --no-run --quiet
+  .ci/dependency-cache save "$target/debug" || echo "the dependency cache was not saved"
 }
 
 define lint quick 'Rust formatting, Python, shell scripts, workflows, licenses and packaging'
