@@ -283,7 +283,8 @@ impl Node {
         self.groups.peers().decline_leadership();
         self.mirrors.shutdown(timeout / PUSH_DRAIN_DIVISOR).await;
         self.push.shutdown(PUSH_DRAIN_TIMEOUT.min(timeout / PUSH_DRAIN_DIVISOR)).await;
-        self.transfer_leaderships(stopping_since, TRANSFER_TIMEOUT.min(timeout / TRANSFER_TIMEOUT_DIVISOR)).await;
+        self.transfer_leaderships(stopping_since, TRANSFER_TIMEOUT.min(timeout / TRANSFER_TIMEOUT_DIVISOR))
+            .await;
         self.close_frontends(DRAIN_TIMEOUT.min(remaining() / 2)).await;
         let _leasing_pause = self.partitions.announce_stop(remaining() / 4).await;
         // With the frontends closed, no new denials or changes can occur. Flush the audit log while the
@@ -330,7 +331,9 @@ impl Node {
         drop(tokio::time::timeout_at(deadline, self.api.wait_for_successors()).await);
         let remaining = deadline.saturating_duration_since(Instant::now()).max(MIN_METADATA_TRANSFER_TIMEOUT);
         self.metadata.transfer_leadership(remaining).await;
-        self.api.wait_for_redirected_clients(stopping_since, deadline.min(Instant::now() + MAX_REDIRECT_TIME)).await;
+        self.api
+            .wait_for_redirected_clients(stopping_since, deadline.min(Instant::now() + MAX_REDIRECT_TIME))
+            .await;
     }
 }
 

@@ -126,7 +126,9 @@ async fn invalid_job_actions_change_nothing() {
     post(address, "queues", json!({"name": "filtered", "topics": ["t", "table"], "filter": "key = b"})).await;
     assert_eq!(finish(address, "filtered", 2).await, ["b", "b"]);
     assert_eq!(act(address, "filtered", "retry", &["t/0@0", "table/0@0"]).await, ["conflict"; 2]);
-    for (position, hint) in [("t/0@0", "queue's name"), ("table/0@0", "current value"), ("t/0@9", "open transaction")] {
+    for (position, hint) in
+        [("t/0@0", "queue's name"), ("table/0@0", "current value"), ("t/0@9", "open transaction")]
+    {
         let response = post(address, "queues/filtered/jobs/retry", json!({"positions": [position]})).await;
         assert!(response["results"][0]["error"]["hint"].as_str().unwrap().contains(hint), "{response}");
     }

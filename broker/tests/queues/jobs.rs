@@ -57,7 +57,8 @@ async fn explain_distinguishes_a_postponed_job_from_a_failed_one() {
     for (queue, verb) in [("postponing", "release --after 1h"), ("failing", "fail")] {
         post(address, "queues", json!({"name": queue, "topics": ["t"], "backoff": "1h..1h"})).await;
         let received = receive(address, queue, 1).await;
-        run_ok(&brokers[0], &format!("queue {verb} {queue} {}", received[0]["lease"].as_str().unwrap())).await;
+        run_ok(&brokers[0], &format!("queue {verb} {queue} {}", received[0]["lease"].as_str().unwrap()))
+            .await;
     }
     // Both queues hold the same record, so it becomes old enough for a diagnosis in both at once.
     for (queue, state) in [("failing", "stopped"), ("postponing", "ok")] {

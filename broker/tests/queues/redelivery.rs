@@ -131,7 +131,8 @@ async fn copies_do_not_bypass_a_filter() {
     produce(address, "t", &["secret", "mine"]).await;
     let headers = [("reason", "rejected"), ("queue", "mail"), ("origin", "t/0@0"), ("left-out", "value")]
         .map(|(name, value)| json!({"key": format!("altair-dlq-{name}"), "value": value}));
-    post(address, "messages", json!({"topic": "dead", "key": "secret", "value": "x", "headers": headers})).await;
+    post(address, "messages", json!({"topic": "dead", "key": "secret", "value": "x", "headers": headers}))
+        .await;
     let leases = column(&receive(address, "mail", 1).await, "lease");
     post(address, "queues/mail/settle", json!({"rejected": leases})).await;
     wait_for(address, "dlq/dead", |page| page["letters"][1].is_object()).await;
@@ -151,7 +152,8 @@ async fn copies_do_not_bypass_a_filter() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn compacted_and_dead_letter_topics_get_no_copies_for_one_queue() {
     let (broker, address) = start_with_topics(&["dead"]).await;
-    post(address, "topics", json!({"name": "t", "partitions": 1, "config": {"cleanup_policy": "compact"}})).await;
+    post(address, "topics", json!({"name": "t", "partitions": 1, "config": {"cleanup_policy": "compact"}}))
+        .await;
     create_queue(address, "mail", "t").await;
     post(address, "queues", json!({"name": "alert", "topics": ["dead"]})).await;
     produce(address, "t", &["old"]).await;
@@ -167,7 +169,12 @@ async fn compacted_and_dead_letter_topics_get_no_copies_for_one_queue() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn redrive_to_a_keyed_queue_keeps_the_order_of_a_key() {
     let (broker, address) = start_with_topics(&["t", "dead"]).await;
-    post(address, "queues", json!({"name": "mail", "topics": ["t"], "dead_letters": "dead", "mode": "keyed-queue"})).await;
+    post(
+        address,
+        "queues",
+        json!({"name": "mail", "topics": ["t"], "dead_letters": "dead", "mode": "keyed-queue"}),
+    )
+    .await;
     let values = ["a", "b", "c", "d", "e", "f", "g", "h"];
     for (index, value) in values.iter().enumerate() {
         post(address, "messages", json!({"topic": "t", "key": "k", "value": value})).await;

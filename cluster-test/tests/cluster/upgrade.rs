@@ -194,8 +194,12 @@ async fn check_job_features(client: &Client, level: u32) -> Result<()> {
     let (mut cancel, mut retry) = (pb::CancelJobsRequest::default(), pb::RetryJobsRequest::default());
     (cancel.queue, cancel.positions) = (name.clone(), vec!["accounts/0@0".into()]);
     (retry.queue, retry.positions) = (name.clone(), cancel.positions.clone());
-    let selection =
-        pb::SettleDeadLettersRequest { topic: "dead".into(), redrive: true, dry_run: true, ..Default::default() };
+    let selection = pb::SettleDeadLettersRequest {
+        topic: "dead".into(),
+        redrive: true,
+        dry_run: true,
+        ..Default::default()
+    };
     let mut redrive = pb::ResolveDeadLettersRequest::default();
     (redrive.selection, redrive.queue) = (Some(selection), name);
     let succeeded = |response: pb::JobActionResponse| response.results[0].error.is_none();

@@ -41,8 +41,11 @@ impl QueueLayer {
         record.headers.retain(|(name, _)| name != EXPIRES_AT_HEADER && !is_redelivery_header(name));
         if let Some(target) = target {
             let timestamp = target.timestamp_ms.map(|ms| (TIMESTAMP_HEADER, ms.to_string()));
-            let headers = [(QUEUE_HEADER, target.queue.name.0.clone()), (ORIGIN_HEADER, target.origin.clone())];
-            record.headers.extend(headers.into_iter().chain(timestamp).map(|(name, value)| (name.to_owned(), value.into())));
+            let headers =
+                [(QUEUE_HEADER, target.queue.name.0.clone()), (ORIGIN_HEADER, target.origin.clone())];
+            record.headers.extend(
+                headers.into_iter().chain(timestamp).map(|(name, value)| (name.to_owned(), value.into())),
+            );
             self.check_redelivery(&tp.topic, &record, &target)?;
             key = key.with_trusted_headers();
         }
@@ -54,7 +57,12 @@ impl QueueLayer {
     }
 
     /// Rejects a copy that its queue would skip, or that would affect the other queues.
-    fn check_redelivery(&self, topic: &str, copy: &UnencodedRecord, target: &RedeliveryTarget<'_>) -> Result<(), ApiError> {
+    fn check_redelivery(
+        &self,
+        topic: &str,
+        copy: &UnencodedRecord,
+        target: &RedeliveryTarget<'_>,
+    ) -> Result<(), ApiError> {
         let image = self.access.deps().metadata.image();
         let (reason, hint) = if self.routing.topic(&image, topic)?.is_compacted() {
             (

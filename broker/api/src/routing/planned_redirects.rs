@@ -101,9 +101,10 @@ impl Api {
     /// to back off and to refresh its metadata. The broker began to stop at `since`.
     pub fn wait_for_redirected_clients(&self, since: Instant, deadline: Instant) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            let has_transferred = self.access.deps().partitions.all().iter().any(|replica| {
-                replica.last_transfer().is_some_and(|(_, started_at)| started_at >= since)
-            });
+            let has_transferred =
+                self.access.deps().partitions.all().iter().any(|replica| {
+                    replica.last_transfer().is_some_and(|(_, started_at)| started_at >= since)
+                });
             // A client may have sent no request during the transfers, or its response may have been held until now.
             if has_transferred && Arc::weak_count(&self.routing.kafka_connections) > 0 {
                 *locked(&self.routing.last_redirect) = Some(Instant::now());

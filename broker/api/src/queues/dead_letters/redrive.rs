@@ -289,7 +289,13 @@ impl QueueLayer {
 
 /// True if the letter stays pending, but must not block the letters after it.
 fn affects_one_letter(error: &ApiError) -> bool {
-    matches!(error.code, ErrorCode::OffsetOutOfRange | ErrorCode::SchemaViolation | ErrorCode::RecordTooLarge | ErrorCode::Conflict)
+    matches!(
+        error.code,
+        ErrorCode::OffsetOutOfRange
+            | ErrorCode::SchemaViolation
+            | ErrorCode::RecordTooLarge
+            | ErrorCode::Conflict
+    )
 }
 
 fn missing_value_error(letter: &DeadLetter) -> ApiError {
