@@ -68,6 +68,7 @@ async fn broker_that_the_cluster_needs_must_not_be_stopped_or_erased() -> Result
     expect(&cluster, "topic create single --partitions 3 --rf 1", 0, "").await?;
     expect(&cluster, "broker can-stop 2 --allow-downtime", 0, "yes").await?;
     expect_refusal(&cluster, "2 --erase --allow-downtime --wait", "such as single/").await?;
+    expect_refusal(&cluster, "2 --erase --wait", "If the disk has already failed").await?;
 
     cluster.brokers.kill(3).await?;
     let check =

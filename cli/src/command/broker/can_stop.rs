@@ -13,6 +13,8 @@ use crate::stderr_messages;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const WAIT_NOTICE_INTERVAL: Duration = Duration::from_secs(10);
+const LOST_DISK_HINT: &str =
+    "If the disk has already failed, see \"Partitions with fewer than three replicas\" in docs/recovery.md.";
 
 kind! {
     STOP_CHECK = "checks" [broker "BROKER" Number, safe "SAFE"] row(id: u32, check: &pb::CheckBrokerStopResponse)
@@ -49,6 +51,7 @@ pub(super) async fn run(context: &CommandContext, args: CanStopArgs) -> Result<(
     if check.permanent {
         let alternative = if erase { "move them to other brokers" } else { "pass --allow-downtime" };
         lines.push(format!("Waiting does not help. Add replicas, or {alternative}."));
+        lines.extend(erase.then(|| LOST_DISK_HINT.to_owned()));
     }
     context.out.show(CommandOutput::single(&STOP_CHECK, row(id, &check)).detail(lines.join("\n")))?;
     if check.safe { Ok(()) } else { Err(CommandFailure::Reported(UNHEALTHY)) }
