@@ -7,9 +7,10 @@ use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver;
 use raft_store::{GroupReplicaId, ReplicaHostBroker};
+use wire::ids::ReplicaId;
 
 use super::unclean_recovery::{close_for_reopen, effective_members};
-use crate::metadata::image::{DesiredLocalReplica, Partition, Replica as AssignedReplica};
+use crate::metadata::image::{DesiredLocalReplica, MetadataImage, Partition, Replica as AssignedReplica};
 use crate::partition::manager_context::PartitionManagerContext;
 use crate::partition::replica::Replica;
 use crate::partition::shared_replica_state::SharedReplicaState;
@@ -21,6 +22,8 @@ const MAX_FIRST_ELECTION_ATTEMPTS: u32 = 40;
 const FIRST_ELECTION_BACKOFF: Duration = Duration::from_millis(100);
 /// A demoted broker gives the controller this long to designate another initializer, which becomes the first leader.
 const DEMOTED_INITIALIZER_DELAY: Duration = Duration::from_secs(2);
+/// A replica waits this long after opening for the first entry of a live candidate, which may have lost its log.
+pub(in crate::partition) const LIVE_CANDIDATE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Initializes the Raft group on a replica that has voted for a lost one, which openraft refuses to do. Returns
 /// true if this replica was closed and must be reopened.
@@ -32,7 +35,7 @@ pub(crate) async fn take_over_initialization(
     let has_voted = is_initializer(replica, &local.partition)
         && replica.core().group.is_initialized().await.unwrap_or(false)
         && effective_members(replica).await.is_some_and(|members| members.is_empty());
-    if !has_voted {
+    if !has_voted || awaits_live_candidate(replica, &local.partition).await {
         return false;
     }
     // A new leader may have sent entries or a snapshot in the meantime.
@@ -49,6 +52,20 @@ pub(crate) async fn take_over_initialization(
         );
     }
     true
+}
+
+/// The controller also replaces an initializer that is only impaired, and may be winning its election. A voter that
+/// reopened now would miss the first entries, and then depose that leader.
+async fn awaits_live_candidate(replica: &Replica, partition: &Partition) -> bool {
+    let vote = replica.core().group.with_raft_state(|state| state.vote_ref().leader_id.voted_for).await;
+    let candidate = vote.ok().and_then(|id| partition.replica(ReplicaId(id)));
+    candidate.is_some_and(|candidate| {
+        candidate.id != replica.id() && !is_lost_or_fenced(&replica.core().metadata.image(), candidate)
+    }) && replica.opened_at.elapsed() < LIVE_CANDIDATE_TIMEOUT
+}
+
+fn is_lost_or_fenced(image: &MetadataImage, member: AssignedReplica) -> bool {
+    image.is_lost(member) || image.broker(member.broker).is_none_or(|broker| broker.fenced)
 }
 
 /// Initializes the Raft group on a replica that has neither entries nor a vote.
@@ -88,10 +105,7 @@ fn is_initializer(replica: &Replica, partition: &Partition) -> bool {
     }
     // The first leader may have failed after its election, before any other replica stored an entry.
     let image = replica.core().metadata.image();
-    let is_gone = |member: AssignedReplica| {
-        member.id != replica.id()
-            && (image.is_lost(member) || image.broker(member.broker).is_none_or(|broker| broker.fenced))
-    };
+    let is_gone = |member: AssignedReplica| member.id != replica.id() && is_lost_or_fenced(&image, member);
     let (members, leader) =
         (&partition.initial_members, partition.leader.and_then(|id| partition.replica(id)));
     partition.replicas == *members

@@ -2,7 +2,7 @@
 
 pub(crate) mod corrupt_replica_replacement;
 pub(crate) mod gap_report;
-mod group_initialization;
+pub(super) mod group_initialization;
 pub(crate) mod initial_offset;
 pub(crate) mod open_replica;
 pub(crate) mod reconcile;

@@ -4,6 +4,7 @@
 mod conditional_writes;
 mod corruption;
 mod delayed_apply;
+mod first_election;
 mod harness;
 mod initial_offset;
 mod key_index_lag;

@@ -1,0 +1,35 @@
+//! The first election of a partition whose initializer is replaced.
+
+use openraft::raft::VoteRequest;
+use raft_store::Vote;
+
+use super::*;
+use crate::partition::lifecycle::group_initialization::{LIVE_CANDIDATE_TIMEOUT, take_over_initialization};
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn voter_takes_over_only_if_the_candidate_sends_no_entries() {
+    let mut brokers = start_all(&cluster_specs(|| Arc::new(FaultyDisk::without_crashes()))).await;
+    // Broker 1 stays alive, but opens no replicas. It is the initializer of the cluster's first partition.
+    brokers[0].partitions.shutdown(Duration::from_secs(10)).await.unwrap();
+    brokers[1].create_topic(1, 3, TopicConfig::default()).await;
+    let voters = &brokers[1..];
+    wait_until("the voters are open", || voters.iter().all(|broker| broker.replica().is_some())).await;
+    let replica = voters[0].replica().unwrap();
+    let mut local = voters[0].metadata.image().local_replicas_of(replica.group(), BrokerId(2)).remove(0);
+    let candidate = local.partition.replica(local.partition.preferred).unwrap();
+    assert_eq!(candidate.broker, BrokerId(1));
+    for voter in voters {
+        let request = VoteRequest::new(Vote::new(1, candidate.id.0), None);
+        voter.replica().unwrap().core().group.vote(request).await.unwrap();
+    }
+
+    Arc::make_mut(&mut local.partition).initializer = replica.id();
+    let has_closed = take_over_initialization(&voters[0].partitions.0, &replica, &local).await;
+    assert!(!has_closed || replica.opened_at.elapsed() >= LIVE_CANDIDATE_TIMEOUT);
+
+    brokers.remove(0).kill().await;
+    produce_to_leader(&brokers.iter().collect::<Vec<_>>(), batch(0, 1, Some((7, 0)))).await;
+    for broker in brokers {
+        broker.kill().await;
+    }
+}
