@@ -331,6 +331,7 @@ fn load_from_proto(response: internal::LoadResponse, broker: BrokerId) -> Cluste
         disk_sizes: disk.into_iter().map(|bytes| (broker, bytes)).collect(),
         free_bytes: response.room_bytes.into_iter().map(|bytes| (broker, bytes)).collect(),
         partitions: response.groups.into_iter().map(RaftGroupId).zip(loads).collect(),
+        ..ClusterLoad::default()
     }
 }
 fn inspection_to_proto(inspection: BrokerDebugInfo) -> internal::InspectionResponse {

@@ -66,15 +66,40 @@ pub(super) struct ThroughputHistoryState {
     pub(super) totals: TrafficTotals,
     /// The end offset of each partition that this broker led at the previous sample.
     pub(super) end_offsets: BTreeMap<RaftGroupId, u64>,
-    /// Bytes per second and records per minute appended to each of these partitions, averaged over about one
-    /// minute.
-    pub(super) rates: BTreeMap<RaftGroupId, (u64, u64)>,
+    /// The rates of those of these partitions that this broker has led for a whole interval.
+    pub(super) rates: BTreeMap<RaftGroupId, PartitionRate>,
     pub(super) topics: Vec<TopicTraffic>,
 }
 
-/// Smoothing factor of the per-partition moving average: the newest sample has a weight of one over this
-/// value.
-pub(super) const SMOOTHING_FACTOR: u64 = 12;
+/// The rate of appends to a partition, averaged over about one minute.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct PartitionRate {
+    bytes_per_second: u64,
+    records_per_minute: u64,
+    /// The number of intervals in the average, up to a minute's worth.
+    intervals: u64,
+}
+
+impl PartitionRate {
+    /// The rate of a partition that did not exist during the last minute.
+    pub(super) const NEW_PARTITION: Self =
+        Self { bytes_per_second: 0, records_per_minute: 0, intervals: SAMPLES_PER_MINUTE as u64 };
+
+    /// Adds the appends of one interval. A new leader averages only the intervals that it has measured. Otherwise
+    /// its partitions would look idle, and the balancer would give its broker more of them.
+    pub(super) fn with_interval(self, records: u64, bytes: u64) -> Self {
+        let intervals = (self.intervals + 1).min(SAMPLES_PER_MINUTE as u64);
+        let average = |previous: u64, amount: u64, unit_ms: u64| {
+            let current = amount.saturating_mul(unit_ms) / SAMPLE_INTERVAL_MS.unsigned_abs();
+            (previous * (intervals - 1) + current) / intervals
+        };
+        Self {
+            bytes_per_second: average(self.bytes_per_second, bytes, 1_000),
+            records_per_minute: average(self.records_per_minute, records, 60_000),
+            intervals,
+        }
+    }
+}
 
 impl ThroughputHistory {
     pub(super) fn lock(&self) -> MutexGuard<'_, ThroughputHistoryState> {
@@ -83,18 +108,18 @@ impl ThroughputHistory {
 
     /// Returns the bytes per second appended to a partition that this broker leads.
     pub(crate) fn bytes_per_second(&self, group: RaftGroupId) -> u64 {
-        self.lock().rates.get(&group).map_or(0, |(bytes, _)| *bytes)
+        self.lock().rates.get(&group).map_or(0, |rate| rate.bytes_per_second)
     }
 
     /// Returns the records per minute appended to a partition that this broker leads.
     pub(crate) fn records_per_minute(&self, group: RaftGroupId) -> u64 {
-        self.lock().rates.get(&group).map_or(0, |(_, records)| *records)
+        self.lock().rates.get(&group).map_or(0, |rate| rate.records_per_minute)
     }
 
     /// Returns up to `limit` partitions with the highest byte rate, busiest first.
     pub(crate) fn busiest_partitions(&self, limit: usize) -> Vec<RaftGroupId> {
         let state = self.lock();
-        let mut busy: Vec<_> = state.rates.iter().filter(|(_, (bytes, _))| *bytes > 0).collect();
+        let mut busy: Vec<_> = state.rates.iter().filter(|(_, rate)| rate.bytes_per_second > 0).collect();
         busy.sort_by_key(|(_, rates)| std::cmp::Reverse(**rates));
         busy.into_iter().take(limit).map(|(group, _)| *group).collect()
     }
@@ -157,6 +182,17 @@ pub(super) fn merge_traffic(all: Vec<RecentThroughput>) -> RecentThroughput {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn new_leader_reports_the_full_rate_after_one_interval() {
+        let mut rate = PartitionRate::default();
+        for _ in 0..30 {
+            rate = rate.with_interval(50, 6_000);
+            assert_eq!((rate.records_per_minute, rate.bytes_per_second), (600, 1_200));
+        }
+        assert_eq!(rate.with_interval(0, 0).bytes_per_second, 1_100);
+        assert_eq!(PartitionRate::NEW_PARTITION.with_interval(50, 6_000).records_per_minute, 50);
+    }
 
     #[test]
     fn samples_of_the_same_interval_are_summed() {

@@ -15,13 +15,13 @@ use wire::limits::OFFSET_GAP_MIN;
 
 use crate::access::auth::authorize::CLUSTER_RESOURCE;
 use crate::cluster::monitoring::throughput_history::{
-    MAX_SAMPLES, RecentThroughput, SAMPLE_INTERVAL_MS, SMOOTHING_FACTOR, TopicTraffic, TrafficSample,
+    MAX_SAMPLES, PartitionRate, RecentThroughput, SAMPLE_INTERVAL_MS, TopicTraffic, TrafficSample,
     TrafficTotals, busiest_topics, merge_traffic,
 };
 use crate::cluster::partition_growth::growth_policy;
 use crate::{Api, Operation, RequestContext};
 
-/// Records and bytes appended to each partition since the previous sample.
+/// Records and bytes appended since the previous sample, to each partition for which they are known.
 type AppendedByPartition = BTreeMap<RaftGroupId, (u64, u64)>;
 
 impl Api {
@@ -91,16 +91,15 @@ impl Api {
         let (ends, appended, topics) = self.sample_topics(&previous_ends);
         let reported = self.topics_to_report(&topics);
         let mut state = self.0.traffic.lock();
-        let smoothed = |(group, (records, bytes)): (RaftGroupId, (u64, u64))| {
-            let previous = state.rates.get(&group).copied().unwrap_or_default();
-            let smooth = |previous: u64, current: u64| {
-                (previous * (SMOOTHING_FACTOR - 1) + current) / SMOOTHING_FACTOR
+        let update_rate = |(group, (records, bytes))| {
+            let previous = if previous_ends.contains_key(&group) {
+                state.rates.get(&group).copied().unwrap_or_default()
+            } else {
+                PartitionRate::NEW_PARTITION
             };
-            let bytes = bytes.saturating_mul(1_000) / SAMPLE_INTERVAL_MS.unsigned_abs();
-            let records = records.saturating_mul(60_000) / SAMPLE_INTERVAL_MS.unsigned_abs();
-            (group, (smooth(previous.0, bytes), smooth(previous.1, records)))
+            (group, previous.with_interval(records, bytes))
         };
-        state.rates = appended.into_iter().map(smoothed).collect();
+        state.rates = appended.into_iter().map(update_rate).collect();
         let counts @ [records_in, bytes_in, records_out, bytes_out] = totals.since(state.totals);
         state.history.push_back(TrafficSample {
             time_ms,
@@ -163,7 +162,9 @@ impl Api {
                 counts.records_in += records;
                 let written = Offset(previous_end.unwrap_or(end))..Offset(end);
                 let bytes = if records == 0 { 0 } else { replica.estimate_bytes(written) };
-                appended.insert(partition.group, (records, bytes));
+                if previous_end.is_some() {
+                    appended.insert(partition.group, (records, bytes));
+                }
                 counts.bytes_in += bytes;
                 counts.size_bytes += size;
                 ends.insert(partition.group, end);

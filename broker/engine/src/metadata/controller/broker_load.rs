@@ -16,6 +16,8 @@ pub struct ClusterLoad {
     pub free_bytes: BTreeMap<BrokerId, u64>,
     /// The load of each partition.
     pub partitions: BTreeMap<RaftGroupId, PartitionLoad>,
+    /// True if no previous report makes up for the rates that new leaders have not measured yet.
+    pub is_first_report: bool,
 }
 
 /// The size and throughput of a partition.
@@ -31,6 +33,20 @@ impl ClusterLoad {
     /// Returns true once any broker has reported its load.
     pub(crate) fn is_known(&self) -> bool {
         *self != Self::default()
+    }
+
+    /// Completes this report with the previous one. A slow broker can miss a report, and a new leader reports a rate
+    /// of zero at first. The balancer would move load to such a broker, and back after the next report.
+    pub(crate) fn merged_with(&self, previous: &Self) -> Self {
+        let mut merged = Self { is_first_report: self.is_known() && !previous.is_known(), ..self.clone() };
+        for (broker, bytes) in &previous.disk_sizes {
+            merged.disk_sizes.entry(*broker).or_insert(*bytes);
+        }
+        for (group, earlier) in &previous.partitions {
+            let load = merged.partitions.entry(*group).or_insert(*earlier);
+            load.rate = load.rate.max(earlier.rate);
+        }
+        merged
     }
 
     /// Reserves disk space on `broker` for a replica that is being moved there.

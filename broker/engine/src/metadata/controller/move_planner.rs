@@ -42,7 +42,8 @@ pub(crate) fn plan_moves(input: &PlannerInput<'_>) -> Vec<Command> {
             rebalance::ImbalanceTolerance::DEFAULT
         };
         rebalance::balance_replicas(&mut planner, tolerance);
-        if planner.commands.is_empty() {
+        // A controller usually takes over when many partitions have new leaders.
+        if planner.commands.is_empty() && (rebalance_requested || !input.loads.is_first_report) {
             rebalance::balance_leaders(&mut planner, tolerance);
         }
     }

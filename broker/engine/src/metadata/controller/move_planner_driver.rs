@@ -17,8 +17,8 @@ pub(crate) struct BalancerState {
     last_idle_inputs: Option<BalancerInputs>,
     /// The loads that the brokers last reported.
     reported_loads: Arc<ClusterLoad>,
-    /// The reported loads, minus the disk space reserved for moves planned since the report. Brokers only
-    /// account for copies that have started.
+    /// The last two reports, minus the disk space reserved for moves planned since then. Brokers only account for
+    /// copies that have started.
     loads: ClusterLoad,
 }
 
@@ -48,7 +48,8 @@ impl BalancerState {
             return Vec::new();
         }
         if !Arc::ptr_eq(&self.reported_loads, &inputs.loads) {
-            (self.reported_loads, self.loads) = (inputs.loads.clone(), ClusterLoad::clone(&inputs.loads));
+            self.loads = inputs.loads.merged_with(&self.reported_loads);
+            self.reported_loads = inputs.loads.clone();
         }
         let mut commands = move_planner::finished_job_commands(&inputs.image, now_ms);
         commands.extend(move_planner::broker_removal_commands(&inputs.image, now_ms));
@@ -144,6 +145,46 @@ mod tests {
         let inputs =
             BalancerInputs { image, loads, failed_brokers: BTreeSet::new(), full_brokers: BTreeSet::new() };
         balancer.plan(inputs, true, 7)
+    }
+
+    /// Creates three brokers with six preferred leaderships each.
+    fn balanced_cluster() -> MetadataFixture {
+        let mut cluster = MetadataFixture::with_brokers(3);
+        cluster.apply_ok(Command::RaiseLevel { level: feature_level::NEWEST });
+        cluster.apply_ok(Command::CreateTopic(new_topic(1, "t", 18, 3)));
+        cluster
+    }
+
+    /// Builds a load report with busy partitions, except that those of broker 3 have `load`, or are missing.
+    fn busy_report(cluster: &MetadataFixture, load: Option<PartitionLoad>) -> Arc<ClusterLoad> {
+        let partitions = cluster.state.image().live_topics().flat_map(|topic| &topic.partitions);
+        let partitions = partitions.filter_map(|partition| {
+            let is_affected = partition.replica(partition.preferred)?.broker == BrokerId(3);
+            Some((partition.group, if is_affected { load? } else { BUSY }))
+        });
+        Arc::new(ClusterLoad { partitions: partitions.collect(), ..ClusterLoad::default() })
+    }
+
+    const BUSY: PartitionLoad = PartitionLoad { bytes: 10, rate: 5 << 20 };
+    const IDLE: PartitionLoad = PartitionLoad { bytes: 10, rate: 0 };
+
+    #[test]
+    fn leaders_move_only_after_two_reports_of_a_lower_rate() {
+        // A new leader has not measured its partitions yet, and a slow one misses the report.
+        for load in [Some(IDLE), None] {
+            let (cluster, mut balancer) = (balanced_cluster(), BalancerState::default());
+            for report in [Some(BUSY), load, Some(BUSY), load] {
+                assert_eq!(plan(&mut balancer, &cluster, &busy_report(&cluster, report)), []);
+            }
+            assert_ne!(plan(&mut balancer, &cluster, &busy_report(&cluster, Some(IDLE))), []);
+        }
+    }
+
+    #[test]
+    fn new_controller_moves_no_leaders_before_its_second_report() {
+        let (cluster, mut balancer) = (balanced_cluster(), BalancerState::default());
+        assert_eq!(plan(&mut balancer, &cluster, &busy_report(&cluster, Some(IDLE))), []);
+        assert_ne!(plan(&mut balancer, &cluster, &busy_report(&cluster, Some(IDLE))), []);
     }
 
     #[test]
