@@ -171,6 +171,38 @@ func TestOverdueJobIsReportedWhenEmptyAndFailsOncePerTimeLimit(t *testing.T) {
 	wantEqual(t, strings.Join(w.nextSettle().Failed, " "), "new")
 }
 
+func TestLastAttemptIsReleasedWhileItsOverdueHandlerRuns(t *testing.T) {
+	w := startScriptedWorker(t, altair.WorkOptions{Concurrency: 2, TimeLimit: time.Second})
+	w.wantReceive("low", "working").response <- fields{"messages": leased("old")}
+	overdue := next(t, w.calls)
+	w.nextSettle().response <- nil
+	redeliver := func() {
+		messages := leased("last")
+		messages[0]["last_attempt"] = true
+		w.wantReceive("low", "working").response <- fields{"messages": messages}
+	}
+	// A redelivery that takes longer than the time limit fails, which starts the next period.
+	waitFor(t, "the release of the last attempt", func() bool {
+		redeliver()
+		outcome := w.nextSettle()
+		outcome.response <- nil
+		return strings.Join(outcome.Release, " ") == "last"
+	})
+	wantEqual(t, len(w.calls), 0)
+	overdue.result <- nil
+	waitFor(t, "the start of the last attempt", func() bool {
+		redeliver()
+		select {
+		case call := <-w.calls:
+			wantEqual(t, call.LastAttempt, true)
+			return true
+		case outcome := <-w.requests["low/settle"]:
+			outcome.response <- nil
+			return false
+		}
+	})
+}
+
 func TestWorkerHoldsOneUnprotectedLastAttempt(t *testing.T) {
 	w := startScriptedWorker(t, altair.WorkOptions{Concurrency: 3})
 	for _, message := range leased("first", "second") {

@@ -103,19 +103,6 @@ func countReleases(t *testing.T, broker, text string) (*altair.Client, *atomic.I
 	})), &releases
 }
 
-func testBlockedLastAttempt(t *testing.T, client *altair.Client, broker string) {
-	queue := createQueue(t, client, "blocked", fields{"mode": "keyed-queue", "max_attempts": 2, "discard": true})
-	queue.produce("a")
-	proxied, releases := countReleases(t, broker, "blocked/0@0")
-	worker := startWorker(t, proxied, altair.WorkOptions{Queue: queue.name, Concurrency: 2, TimeLimit: 5 * time.Second}, nil)
-	overdue := next(t, worker.calls)
-	// Only a redelivery within one further time limit is released. A later one fails.
-	waitFor(t, "the release of the last attempt", func() bool { return releases.Load() > 0 })
-	wantEqual(t, len(worker.calls), 0)
-	overdue.result <- nil
-	wantEqual(t, next(t, worker.calls).LastAttempt, true)
-}
-
 func testHungKey(t *testing.T, client *altair.Client, broker string) {
 	queue := createQueue(t, client, "hung-key", fields{"mode": "keyed-queue"})
 	queue.produce("a")

@@ -39,7 +39,6 @@ func TestWork(t *testing.T) {
 		"a result after the time limit is ignored":           testLateResult,
 		"a message names its queue":                          testQueueList,
 		"slow handlers cause no releases":                    testSlowHandlersGetNoSurplus,
-		"a last attempt that cannot start is released":       testBlockedLastAttempt,
 		"a hung key does not keep the worker from others":    testHungKey,
 	} {
 		cases.Add(1)
