@@ -23,7 +23,8 @@ check_simulator() {
   fi
   simulate --seeds "$(one_seed "$ALTAIR_SEED")" --secs 8 --no-liveness
   # With five brokers, the liveness phase takes minutes in the test build.
-  for fault in hung_disk starved one_way_links all_links_slow; do
+  simulate --seeds "$(one_seed "$ALTAIR_SEED")" --secs 1 --nodes 3
+  for fault in slow_disk hung_disk starved one_way_links all_links_slow; do
     simulate --seeds 22..23 --secs 1 --nodes 3 --no-faults --liveness "$fault"
   done
   simulate --seeds "$(one_seed_of 0 1 2 3)" --secs 5 --nodes 3 --no-faults --with disk_snapshot,lost_file --no-liveness

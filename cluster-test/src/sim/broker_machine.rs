@@ -11,12 +11,13 @@ use broker::config::BrokerConfig;
 use broker::node::Node;
 use disk::Disk as _;
 use disk::faulty::FaultyDisk;
-use engine::metadata::image::Partition;
+use engine::metadata::image::MetadataImage;
 use engine::partition::ScrubOptions;
 use engine::runtime::{Clock, Env, FatalShutdown, Random, TaskScope, WalDriver};
 use object_storage::ObjectStore;
 use raft_store::data_dir_layout;
 use settings::SecretText;
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::firewall::OutboundFirewall;
@@ -27,7 +28,6 @@ use super::probe_event_monitor::ProbeEventMonitor;
 use super::remote_storage::{RemoteStoragePlan, SimStoreClient};
 use super::sim_cluster::{GRPC_PORT, SimCluster};
 use super::trace::{SimClock, Trace};
-use super::workload_plan::TOPIC;
 use super::{disk_latency, encrypted_brokers, health_surfaces};
 
 /// Wall-clock time of a machine without skew at the start of the simulation, in Unix milliseconds. It is one
@@ -95,8 +95,8 @@ pub(super) struct MachineState {
     pub(super) health_problems: Option<Vec<String>>,
     /// The scrub that the next `health_request` runs first. Its unresolved findings count as problems.
     pub(super) requested_scrub: Option<ScrubOptions>,
-    /// The first partition of the workload, as of the latest `health_request`.
-    pub(super) first_partition: Option<Arc<Partition>>,
+    /// The metadata of the most recently started broker.
+    images: Option<watch::Receiver<Arc<MetadataImage>>>,
     /// The mirror layer of the most recently started broker.
     mirrors: Weak<MirrorLayer>,
 }
@@ -156,7 +156,7 @@ impl SimBrokerMachine {
             has_liveness_settings: false,
             stop: CancellationToken::new(),
             health_problems: None,
-            first_partition: None,
+            images: None,
             requested_scrub: None,
             mirrors: Weak::new(),
         };
@@ -192,6 +192,11 @@ impl SimBrokerMachine {
     pub(super) fn mirror_layer(&self) -> Option<Arc<MirrorLayer>> {
         let state = self.state();
         (state.phase == BrokerPhase::Running).then(|| state.mirrors.upgrade()).flatten()
+    }
+
+    /// Returns the latest metadata of the broker, if it has ever started.
+    pub(super) fn image(&self) -> Option<Arc<MetadataImage>> {
+        self.state().images.as_ref().map(|images| images.borrow().clone())
     }
 
     /// Returns true if the disk is full or a disk fault was injected since the broker started.
@@ -327,9 +332,6 @@ impl SimBrokerMachine {
                 None => Vec::new(),
             };
             problems.extend(health_surfaces::reported_problems(api).await);
-            let image = node.metadata().image();
-            self.state().first_partition =
-                image.topic(TOPIC).and_then(|topic| topic.partitions.first().cloned());
             self.state().health_problems = Some(problems);
         }
     }
@@ -378,6 +380,7 @@ impl SimBrokerMachine {
                 Err(error) => return ExitReason::StartFailed(format!("{:#}", anyhow::Error::new(error))),
             },
         };
+        self.state().images = Some(node.metadata().watch());
         self.state().mirrors = Arc::downgrade(&node.api().mirrors);
         self.state().phase = BrokerPhase::Running;
         self.context.trace.record(format_args!("{} is listening", self.name));

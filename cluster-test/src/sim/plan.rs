@@ -191,14 +191,13 @@ impl StorageSettings {
     }
 }
 
-/// Gives a broker a WAL that the load of the liveness phase fills several times. Only a fault moves a leader.
+/// Gives a broker a WAL that the load of the liveness phase fills several times.
 pub(super) fn apply_liveness_settings(config: &mut BrokerConfig) {
     config.storage.wal_outstanding_max = 64 * MIB;
     config.storage.wal_file_bytes = 4 * MIB;
     config.storage.scrub_interval_ms = Some(30_000);
     config.storage.flush_interval_ms = 1_000;
     config.storage.wal_pool_files = 8;
-    config.cluster.rebalance = false;
 }
 
 impl BootstrapPlan {

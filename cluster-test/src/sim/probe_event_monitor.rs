@@ -77,12 +77,10 @@ struct MonitorState {
     wal_files: BTreeMap<u32, u64>,
     /// For each Raft group, the brokers that have led it or applied one of its entries.
     brokers_by_group: BTreeMap<u64, BTreeSet<u32>>,
-    /// Raft groups that have had a leader.
-    groups_with_leader: BTreeSet<u64>,
+    /// The number of elections that were won in each Raft group that has had a leader.
+    elections: BTreeMap<u64, u64>,
     /// The broker that most recently became the leader of the metadata group.
     metadata_leader: Option<u32>,
-    /// The number of elections that were won in groups that had a leader before.
-    leader_changes: u64,
     log_ends: LogEndTracker,
     traps: Vec<PendingTargetedFault>,
     triggered: Vec<TriggeredTargetedFault>,
@@ -147,8 +145,7 @@ impl ProbeEventMonitor {
             state.brokers_by_group.entry(replica.group).or_default().insert(broker);
         }
         if let InternalBrokerEvent::BecameLeader { replica, .. } = event {
-            let is_first = state.groups_with_leader.insert(replica.group);
-            state.leader_changes += u64::from(!is_first);
+            *state.elections.entry(replica.group).or_default() += 1;
             if replica.group == 0 {
                 state.metadata_leader = Some(broker);
             }
@@ -173,7 +170,7 @@ impl ProbeEventMonitor {
 
     /// Returns the number of Raft groups that have had a leader.
     pub(super) fn groups_with_leader_count(&self) -> usize {
-        self.state().groups_with_leader.len()
+        self.state().elections.len()
     }
 
     /// Returns the broker that most recently became the leader of the metadata group.
@@ -181,8 +178,9 @@ impl ProbeEventMonitor {
         self.state().metadata_leader
     }
 
-    pub(super) fn leader_changes(&self) -> u64 {
-        self.state().leader_changes
+    /// Returns the number of elections that were won in each Raft group.
+    pub(super) fn elections(&self) -> BTreeMap<u64, u64> {
+        self.state().elections.clone()
     }
 
     /// Returns the first invariant violation, if any.

@@ -19,9 +19,9 @@ pub enum LastingFault {
     LossyLinks,
     /// The packets to or from the other brokers are dropped.
     OneWayLinks,
-    /// The disks of all brokers are equally slow, so no leadership may move.
+    /// The disks of all brokers are equally slow, so no broker may be demoted.
     AllDisksSlow,
-    /// All links between brokers have the highest supported round trip, so no leadership may move.
+    /// All links between brokers have the highest supported round trip, so no broker may be demoted.
     AllLinksSlow,
 }
 

@@ -4,5 +4,6 @@
 mod clients;
 pub(super) mod fault;
 mod latency_log;
+mod leadership_snapshot;
 mod nemesis;
 pub(super) mod phase;

@@ -11,6 +11,7 @@ use tokio_util::sync::CancellationToken;
 use super::clients::{CLIENT_COUNT, LivenessClients};
 use super::fault::LastingFault;
 use super::latency_log::LatencyLog;
+use super::leadership_snapshot::LeadershipSnapshot;
 use super::nemesis::LastingFaultNemesis;
 use crate::sim::client_machine_tasks::client_config;
 use crate::sim::nemesis::Nemesis;
@@ -108,27 +109,28 @@ impl LivenessPhase<'_> {
         Ok(())
     }
 
-    /// Requires that no leadership moves while all brokers are slow, with and without load, and that a failover works.
+    /// Requires that only the balancer moves leaderships while all brokers are slow, with and without load, and that a
+    /// failover works.
     fn check_stability(&mut self, fault: LastingFaultNemesis) -> Result<()> {
         self.fault = Some((fault, self.world.elapsed()));
-        let before = self.world.monitor.leader_changes();
+        let before = LeadershipSnapshot::take(self.world)?;
         self.clients.forwards_lookups.store(true, Ordering::Relaxed);
         self.run_for(ADAPTATION_PERIOD)?;
         self.require_progress(MEASURED_PERIOD)?;
         self.clients.forwards_lookups.store(false, Ordering::Relaxed);
-        let changes = self.world.monitor.leader_changes() - before;
-        ensure!(changes == 0, "{changes} leaderships moved");
+        let moved = LeadershipSnapshot::take(self.world)?.find_unplanned_changes(&before);
+        ensure!(moved.is_empty(), "the leaderships of groups {moved:?} moved");
 
         let controller = self.world.machine(self.world.monitor.metadata_leader().unwrap_or(1));
         self.world.crash(&controller, CrashKind::Kill);
         self.run_for(BASELINE_PERIOD)?;
         let result = self.require_progress(RECOVERY_PERIOD);
         self.stop_clients()?;
-        let before = self.world.monitor.leader_changes();
+        let before = LeadershipSnapshot::take(self.world)?;
         self.run_for(RECOVERY_PERIOD)?;
-        let changes = self.world.monitor.leader_changes() - before;
+        let moved = LeadershipSnapshot::take(self.world)?.find_unplanned_changes(&before);
         self.world.start(&controller);
-        ensure!(changes == 0, "{changes} leaderships moved in an idle cluster");
+        ensure!(moved.is_empty(), "the leaderships of groups {moved:?} moved in an idle cluster");
         result.map(drop).context("after a failover")
     }
 

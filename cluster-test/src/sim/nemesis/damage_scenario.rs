@@ -23,8 +23,8 @@ pub(in super::super) fn run_damage_scenario(world: &mut World) -> Result<()> {
     world.monitor.stop_checking();
     let machines = world.machines.clone();
     request_health(world, &machines[0], None)?;
-    let partition =
-        machines[0].state().first_partition.clone().context("the workload's topic does not exist")?;
+    let partition = machines[0].image().and_then(|image| image.topic(TOPIC)?.partitions.first().cloned());
+    let partition = partition.context("the workload's topic does not exist")?;
     // The files of a replica that is being moved away can outlast it, and no repair reads them.
     let staying = partition.replicas.iter().find(|replica| partition.removing != Some(replica.id));
     let intact_broker = staying.context("the partition has no remaining replica")?.broker.0;
