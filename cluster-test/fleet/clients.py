@@ -3,6 +3,8 @@
 from dataclasses import dataclass
 
 KAFKA_LIBRARIES = ("java", "librdkafka", "franz-go", "kafkajs")
+IDEMPOTENT_KAFKA_LIBRARIES = ("java", "franz-go")
+"""With their default settings; see the table in docs/delivery-guarantees.md."""
 SDKS = ("python-sdk", "js-sdk", "go-sdk")
 PARTITIONS = (0, 1, 2)
 FEED_TOPIC = "feed"
@@ -36,6 +38,16 @@ class ClientSpec:
     def is_producer(self) -> bool:
         """Whether the client writes."""
         return self.role in PRODUCER_TOPICS
+
+    @property
+    def is_idempotent(self) -> bool:
+        """Whether its retries must store no record twice."""
+        return self.is_producer and self.library in IDEMPOTENT_KAFKA_LIBRARIES + SDKS
+
+    @property
+    def keeps_order(self) -> bool:
+        """Whether its records must be stored in order. An SDK's concurrent calls have none without a key."""
+        return self.is_producer and self.library in IDEMPOTENT_KAFKA_LIBRARIES
 
     @property
     def may_be_fenced(self) -> bool:

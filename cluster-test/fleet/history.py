@@ -41,6 +41,8 @@ class ClientResult:
     lost: list[str]
     duplicated: int
     aborted_but_visible: list[str]
+    reordered: list[str]
+    """The acknowledged records that are stored before their predecessor in the partition."""
 
     @property
     def wait_secs(self) -> float:
@@ -113,7 +115,7 @@ class History:
             return sorted({r.partition for r in undone if r.value not in self._failures})
 
     def finish_round(self, timeline: Timeline, stored: Counter[str] | None) -> ClientResult:
-        """Evaluate and remove a round's records. For a producer, `stored` counts the values in the log."""
+        """Evaluate and remove a round's records. A producer's `stored` counts the values in log order."""
         with self._lock:
             during, after = self._measure_waits(timeline)
             values = [r.value for r in self._records if r.due_at <= timeline.cutoff]
@@ -124,10 +126,21 @@ class History:
                 lost = [value for value in done if not stored[value]]
                 duplicated = sum(max(stored[value] - 1, 0) for value in values)
                 visible = [v for v in values if stored[v] and self._failures.get(v) == "aborted"]
-            result = ClientResult(len(done), during, after, dict(self._errors), lost, duplicated, visible)
+            errors, reordered = dict(self._errors), self._find_reordered(set(done), stored or Counter())
+            result = ClientResult(len(done), during, after, errors, lost, duplicated, visible, reordered)
             self._records = [r for r in self._records if r.due_at > timeline.cutoff]
             self._errors, self._redeliveries = Counter(), 0
             return result
+
+    def _find_reordered(self, done: set[str], stored: Counter[str]) -> list[str]:
+        positions = {value: position for position, value in enumerate(stored) if value in done}
+        previous, reordered = dict.fromkeys(self.partitions, -1), []
+        for record in self._records:
+            if (position := positions.get(record.value)) is not None:
+                if position < previous[record.partition]:
+                    reordered.append(record.value)
+                previous[record.partition] = position
+        return reordered
 
     def _measure_waits(self, timeline: Timeline) -> tuple[dict[int, float], float]:
         during, after = dict.fromkeys(self.partitions, 0.0), 0.0

@@ -229,5 +229,7 @@ class RoundRunner:
                 result.problems.append(f"{spec.name} misses acknowledged records, such as {client.lost[0]}")
             if client.aborted_but_visible:
                 result.problems.append(f"aborted records are visible: {client.aborted_but_visible}")
-            if client.duplicated and spec.role == "transactional":
+            if client.duplicated and spec.is_idempotent:
                 result.problems.append(f"records of {spec.name} are stored twice")
+            if client.reordered and spec.keeps_order:
+                result.problems.append(f"records of {spec.name} are out of order: {client.reordered}")

@@ -55,6 +55,13 @@ class HistoryTest(unittest.TestCase):
         result = history.finish_round(TIMELINE, Counter("bbbce"))
         self.assertEqual((result.lost, result.duplicated, result.aborted_but_visible), (["a"], 2, ["e"]))
 
+    def test_order_is_checked_within_each_partition(self) -> None:
+        """A failed write may be stored after later ones."""
+        rows = [("a", 0, "done"), ("b", 1, "failed"), ("c", 0, "done"), ("d", 1, "done")]
+        for log, expected in [("dacb", []), ("cabd", ["c"])]:
+            history = build_history(*((value, partition, 11, event, 12) for value, partition, event in rows))
+            self.assertEqual(history.finish_round(TIMELINE, Counter(log)).reordered, expected)
+
     def test_only_earlier_acknowledgements_are_forgotten(self) -> None:
         """A write that is sent before a recovery and acknowledged after it must be stored."""
         history = build_history(("a", 0, 8, "done", 8), ("b", 0, 9, "", 0))
