@@ -2,9 +2,11 @@
 
 use super::tree::read_file;
 
-/// Returns the cells of every table row in the text.
+/// Returns the cells of every table row in the text, without the headers.
 fn table_rows(text: &str) -> Vec<Vec<&str>> {
-    let rows = text.lines().filter_map(|line| line.strip_prefix("| ")?.strip_suffix(" |"));
+    let lines = text.lines().zip(text.lines().skip(1).chain([""]));
+    let rows = lines.filter(|(_, next)| !next.starts_with("|---"));
+    let rows = rows.filter_map(|(line, _)| line.strip_prefix("| ")?.strip_suffix(" |"));
     rows.map(|row| row.split(" | ").collect()).collect()
 }
 
@@ -13,8 +15,8 @@ fn readme_repeats_the_figures_of_the_performance_page() {
     let (readme, page) = (read_file("README.md"), read_file("docs/performance.md"));
     let section = readme.split("\n## ").find(|section| section.starts_with("Performance\n"));
     let (headlines, results) = (table_rows(section.unwrap_or_default()), table_rows(&page));
-    assert!(headlines.len() > 1, "the README has no table of benchmarks");
-    for headline in &headlines[1..] {
+    assert!(!headlines.is_empty(), "the README has no table of benchmarks");
+    for headline in &headlines {
         let rows: Vec<_> = results.iter().filter(|row| row[0] == headline[0]).collect();
         assert_eq!(rows.len(), 1, "docs/performance.md needs exactly one row for {headline:?}");
         let row = rows[0];
@@ -23,7 +25,7 @@ fn readme_repeats_the_figures_of_the_performance_page() {
             Some((_, figure)) => {
                 assert!(row[2..].iter().any(|cell| cell.starts_with(figure)), "{row:?} lacks {figure}");
             }
-            None => assert_eq!((headline[2], row.len()), ("–", 2), "the other broker in {row:?}"),
+            None => assert_eq!(headline[2..], row[2..], "the other broker in {row:?}"),
         }
     }
 }
