@@ -1,4 +1,4 @@
-//! Tells the leader changes that the balancer has planned from all others.
+//! Distinguishes the leader changes that the balancer has planned from all others.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -31,7 +31,7 @@ impl LeadershipSnapshot {
         self.elections.iter().filter(is_unplanned).map(|(group, _)| *group).collect()
     }
 
-    /// A leader hands over when its replica moves to another broker, and when the preferred replica can take over.
+    /// Leadership is transferred when the leader's replica moves, and when the preferred replica can take over.
     fn count_planned_changes(&self, before: &Self, group: RaftGroupId) -> u64 {
         let Some((_, current)) = self.image.group(group) else { return 0 };
         let Some((_, earlier)) = before.image.group(group) else {

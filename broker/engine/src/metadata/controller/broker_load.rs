@@ -16,7 +16,7 @@ pub struct ClusterLoad {
     pub free_bytes: BTreeMap<BrokerId, u64>,
     /// The load of each partition.
     pub partitions: BTreeMap<RaftGroupId, PartitionLoad>,
-    /// True if no previous report makes up for the rates that new leaders have not measured yet.
+    /// True for a controller's first report, in which partitions with a new leader can still have a rate of zero.
     pub is_first_report: bool,
 }
 
@@ -38,7 +38,11 @@ impl ClusterLoad {
     /// Completes this report with the previous one. A slow broker can miss a report, and a new leader reports a rate
     /// of zero at first. The balancer would move load to such a broker, and back after the next report.
     pub(crate) fn merged_with(&self, previous: &Self) -> Self {
-        let mut merged = Self { is_first_report: self.is_known() && !previous.is_known(), ..self.clone() };
+        // The loads are reset when this broker stops being the controller.
+        if !self.is_known() {
+            return Self::default();
+        }
+        let mut merged = Self { is_first_report: !previous.is_known(), ..self.clone() };
         for (broker, bytes) in &previous.disk_sizes {
             merged.disk_sizes.entry(*broker).or_insert(*bytes);
         }

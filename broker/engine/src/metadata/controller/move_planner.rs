@@ -42,7 +42,7 @@ pub(crate) fn plan_moves(input: &PlannerInput<'_>) -> Vec<Command> {
             rebalance::ImbalanceTolerance::DEFAULT
         };
         rebalance::balance_replicas(&mut planner, tolerance);
-        // A controller usually takes over when many partitions have new leaders.
+        // After a controller failover, many leaders are new and report a rate of zero, so wait for the second report.
         if planner.commands.is_empty() && (rebalance_requested || !input.loads.is_first_report) {
             rebalance::balance_leaders(&mut planner, tolerance);
         }

@@ -637,3 +637,9 @@ fn manual_assignment_lasts_until_an_operator_rebalances() {
         assert_eq!(Vec::from_iter(brokers), expected);
     }
 }
+
+#[test]
+fn loads_that_were_reset_stay_unknown() {
+    let previous = ClusterLoad { disk_sizes: [(BrokerId(1), 100)].into(), ..ClusterLoad::default() };
+    assert!(!ClusterLoad::default().merged_with(&previous).is_known());
+}
