@@ -61,25 +61,25 @@ impl Wal {
 
     /// Durably writes the initial membership entry of a group, like openraft's `initialize`. openraft refuses
     /// to initialize a replica that has already voted, even if the candidate it voted for is permanently
-    /// lost. The group must not be running.
+    /// lost. The group must not be running. Returns false, and writes nothing, if the log already has entries.
     ///
     /// # Errors
-    /// Same as [`Wal::force_single_voter`]. Returns [`WalError::Failed`] if the log already has entries.
+    /// Same as [`Wal::force_single_voter`].
     pub async fn initialize_group(
         &self,
         target: GroupReplicaId,
         members: BTreeMap<u64, ReplicaHostBroker>,
-    ) -> Result<(), WalError> {
+    ) -> Result<bool, WalError> {
         let log: RaftGroupLogStore<()> = self.untyped_log(target.group, target.replica)?;
-        if let Some(last) = log.summary().last {
-            return Err(WalError::Failed {
-                reason: format!("the group is already initialized: its log ends at {last:?}"),
-            });
+        if log.summary().last.is_some() {
+            return Ok(false);
         }
         let members = Membership::new(vec![members.keys().copied().collect()], members);
         let members = members.map_err(|error| WalError::Failed { reason: error.to_string() })?;
         let first = LogPosition { term: 0, index: 0 };
-        append_and_wait(&log, [Entry { log_id: first.log_id(), payload: Payload::Membership(members) }]).await
+        append_and_wait(&log, [Entry { log_id: first.log_id(), payload: Payload::Membership(members) }])
+            .await?;
+        Ok(true)
     }
 }
 

@@ -460,8 +460,9 @@ async fn initialize_group_succeeds_on_replica_that_has_only_voted() {
     let target = GroupReplicaId { group: 1, replica: 101 };
     let members =
         BTreeMap::from([(7, ReplicaHostBroker { broker: 1 }), (101, ReplicaHostBroker { broker: 2 })]);
-    wal.initialize_group(target, members.clone()).await.unwrap();
-    assert!(wal.initialize_group(target, members).await.is_err(), "the group is already initialized");
+    assert!(wal.initialize_group(target, members.clone()).await.unwrap());
+    // The first leader's entries can arrive while the caller is closing the replica.
+    assert!(!wal.initialize_group(target, members).await.expect("an initialized group is no failure"));
     thread.close();
     disk.crash();
 

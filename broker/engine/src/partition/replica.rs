@@ -1,7 +1,7 @@
 //! The handle of one replica, used by the API.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -62,6 +62,8 @@ pub struct Replica {
     pub(crate) description_stall: UploadStallTracker,
     pub(crate) read_failure: Mutex<Option<RemoteReadFailure>>,
     pub(crate) opened_at: Instant,
+    /// When this replica, still without a log, began to wait for the candidate that it has voted for.
+    pub(crate) awaits_candidate_since: OnceLock<Instant>,
     pub(crate) read_index_rounds: ReadIndexRounds,
     pub(crate) upload_stall: UploadStallTracker,
 }
@@ -81,6 +83,7 @@ impl Replica {
             description_stall: UploadStallTracker::default(),
             read_failure: Mutex::default(),
             opened_at: Instant::now(),
+            awaits_candidate_since: OnceLock::new(),
             read_index_rounds: ReadIndexRounds::default(),
             upload_stall: UploadStallTracker::default(),
         }

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver;
 use raft_store::{GroupReplicaId, ReplicaHostBroker};
+use tokio::time::Instant;
 use wire::ids::ReplicaId;
 
 use super::unclean_recovery::{close_for_reopen, effective_members};
@@ -22,7 +23,7 @@ const MAX_FIRST_ELECTION_ATTEMPTS: u32 = 40;
 const FIRST_ELECTION_BACKOFF: Duration = Duration::from_millis(100);
 /// A demoted broker gives the controller this long to designate another initializer, which becomes the first leader.
 const DEMOTED_INITIALIZER_DELAY: Duration = Duration::from_secs(2);
-/// A replica waits this long after opening for the first entry of a live candidate, which may have lost its log.
+/// A replica waits this long for the first entry of a live candidate, which may have lost its log.
 pub(in crate::partition) const LIVE_CANDIDATE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Initializes the Raft group on a replica that has voted for a lost one, which openraft refuses to do. Returns
@@ -42,14 +43,18 @@ pub(crate) async fn take_over_initialization(
     if close_for_reopen(shared, replica).await != Some(0) {
         return !shared.is_open(replica);
     }
-    tracing::info!(partition = %replica.name(), "initializing the partition's Raft group because the replica that should have initialized it was \
-         lost");
     let group_replica = GroupReplicaId { group: replica.group().0, replica: replica.id().0 };
-    if let Err(error) = shared.wal.initialize_group(group_replica, initial_members(&local.partition)).await {
-        shared.record_failure(
+    match shared.wal.initialize_group(group_replica, initial_members(&local.partition)).await {
+        Ok(true) => {
+            tracing::info!(partition = %replica.name(), "initializing the partition's Raft group because the replica that should have initialized it was \
+                 lost");
+        }
+        // The log has entries that were not applied yet.
+        Ok(false) => {}
+        Err(error) => shared.record_failure(
             replica.group(),
             &format!("failed to initialize Raft group, will retry: {}", format_error_chain(&error)),
-        );
+        ),
     }
     true
 }
@@ -61,7 +66,7 @@ async fn awaits_live_candidate(replica: &Replica, partition: &Partition) -> bool
     let candidate = vote.ok().and_then(|id| partition.replica(ReplicaId(id)));
     candidate.is_some_and(|candidate| {
         candidate.id != replica.id() && !is_lost_or_fenced(&replica.core().metadata.image(), candidate)
-    }) && replica.opened_at.elapsed() < LIVE_CANDIDATE_TIMEOUT
+    }) && replica.awaits_candidate_since.get_or_init(Instant::now).elapsed() < LIVE_CANDIDATE_TIMEOUT
 }
 
 fn is_lost_or_fenced(image: &MetadataImage, member: AssignedReplica) -> bool {

@@ -18,14 +18,26 @@ async fn voter_takes_over_only_if_the_candidate_sends_no_entries() {
     let mut local = voters[0].metadata.image().local_replicas_of(replica.group(), BrokerId(2)).remove(0);
     let candidate = local.partition.replica(local.partition.preferred).unwrap();
     assert_eq!(candidate.broker, BrokerId(1));
+    // The candidate opens its replica later than the voters, as on a slow disk.
+    tokio::time::sleep(LIVE_CANDIDATE_TIMEOUT / 10).await;
+    let voted_at = Instant::now();
     for voter in voters {
         let request = VoteRequest::new(Vote::new(1, candidate.id.0), None);
         voter.replica().unwrap().core().group.vote(request).await.unwrap();
     }
 
     Arc::make_mut(&mut local.partition).initializer = replica.id();
-    let has_closed = take_over_initialization(&voters[0].partitions.0, &replica, &local).await;
-    assert!(!has_closed || replica.opened_at.elapsed() >= LIVE_CANDIDATE_TIMEOUT);
+    let shared = &voters[0].partitions.0;
+    // If the controller finds broker 1 impaired, either voter can also take over by itself.
+    let has_leader = || voters.iter().filter_map(TestBroker::replica).any(|voter| voter.is_leader());
+    while shared.is_open(&replica)
+        && !has_leader()
+        && !take_over_initialization(shared, &replica, &local).await
+    {
+        assert!(voted_at.elapsed() < TEST_TIMEOUT, "the voter waits for the candidate forever");
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+    assert!(voted_at.elapsed() >= LIVE_CANDIDATE_TIMEOUT);
 
     brokers.remove(0).kill().await;
     produce_to_leader(&brokers.iter().collect::<Vec<_>>(), batch(0, 1, Some((7, 0)))).await;
