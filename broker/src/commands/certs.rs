@@ -2,6 +2,7 @@
 //! certificates from it.
 
 use std::io::{self, Write as _};
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
@@ -16,7 +17,7 @@ use rcgen::{
 use time::OffsetDateTime;
 use x509_parser::certificate::X509Certificate;
 use x509_parser::der_parser::asn1_rs::Tag;
-use x509_parser::extensions::ParsedExtension;
+use x509_parser::extensions::{GeneralName, ParsedExtension};
 use x509_parser::pem::Pem;
 
 /// P-256 is as strong as the key exchange. P-384, the library's default, would make every TLS handshake more
@@ -27,6 +28,7 @@ const CA_COMMON_NAME: &str = "Altair cluster";
 /// File names, without the extension, of the CAs for `tls.ca` and `tls.clients_ca`.
 const CLUSTER_CA: &str = "ca";
 const CLIENTS_CA: &str = "clients-ca";
+const LOCAL_HOSTS: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 /// Validity periods of the CA and of the certificates that it issues.
 const CA_VALIDITY: Duration = Duration::from_secs(10 * 365 * 86_400);
 const CERT_VALIDITY: Duration = Duration::from_secs(825 * 86_400);
@@ -62,13 +64,9 @@ pub(super) struct CreateCertsArgs {
     /// Output directory
     #[arg(long, value_name = "FOLDER", default_value = "certs")]
     out: PathBuf,
-    /// Host name or IP address that clients use to reach a broker; can be repeated
-    #[arg(
-        long = "host",
-        value_name = "HOST",
-        value_delimiter = ',',
-        default_value = "localhost,127.0.0.1,::1"
-    )]
+    /// Host name or IP address that clients use to reach a broker; can be repeated. By default, a renewal keeps
+    /// its hosts, and a first certificate gets localhost, 127.0.0.1 and ::1
+    #[arg(long = "host", value_name = "HOST", value_delimiter = ',')]
     hosts: Vec<String>,
 }
 
@@ -83,12 +81,48 @@ pub(super) struct IssueUserCertArgs {
 
 pub(super) fn run(command: &CertsCommand) -> Result<ExitCode> {
     let message = match command {
-        CertsCommand::Create(CreateCertsArgs { out, hosts }) => create(out, hosts)?,
+        CertsCommand::Create(CreateCertsArgs { out, hosts }) => create(out, &select_hosts(out, hosts)?)?,
         CertsCommand::User(IssueUserCertArgs { name, out }) => create_user_cert(out, name)?,
         CertsCommand::ClientsCa { out } => create_clients_ca(out)?,
     };
     writeln!(io::stdout(), "{message}")?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// Returns the hosts of the next broker certificate. Clients cannot connect through a host that a renewal drops.
+fn select_hosts(out: &Path, requested: &[String]) -> Result<Vec<String>> {
+    let current = read_hosts(&out.join("broker.crt")).unwrap_or_default();
+    if requested.is_empty() {
+        return Ok(if current.is_empty() { LOCAL_HOSTS.map(str::to_owned).into() } else { current });
+    }
+    let is_same = |a: &str, b: &str| match (a.parse::<IpAddr>(), b.parse::<IpAddr>()) {
+        (Ok(a), Ok(b)) => a == b,
+        _ => a.eq_ignore_ascii_case(b),
+    };
+    for host in current.iter().filter(|host| !requested.iter().any(|kept| is_same(kept, host))) {
+        writeln!(
+            io::stderr(),
+            "warning: the new certificate omits {}; if clients use that host, add it to --host",
+            host.escape_debug()
+        )?;
+    }
+    Ok(requested.to_vec())
+}
+
+/// Returns the DNS names and IP addresses of a certificate, or `None` if the file is missing or invalid.
+fn read_hosts(file: &Path) -> Option<Vec<String>> {
+    let (_, pem) = x509_parser::pem::parse_x509_pem(&std::fs::read(file).ok()?).ok()?;
+    let certificate = pem.parse_x509().ok()?;
+    let names = &certificate.subject_alternative_name().ok()??.value.general_names;
+    let hosts = names.iter().filter_map(|name| match *name {
+        GeneralName::DNSName(name) => Some(name.to_owned()),
+        GeneralName::IPAddress(bytes) => {
+            let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
+            Some(v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()?.to_string())
+        }
+        _ => None,
+    });
+    Some(hosts.collect())
 }
 
 /// Creates a broker certificate in `out`, and the CA if it is missing. Returns a message that shows how to

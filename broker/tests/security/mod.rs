@@ -5,6 +5,7 @@ mod acl_changes;
 mod audit_log;
 mod authentication;
 mod authorization_matrix;
+mod certificate_renewal;
 mod crons;
 mod incomplete_copies;
 mod job_actions;

@@ -56,7 +56,8 @@ fn check_files(config: &TlsConfig, has_peers: bool) -> Vec<Finding> {
         Ok(Some(tls)) => tls,
         Ok(None) => return Vec::new(),
         Err(error) => {
-            return vec![problem(format!("{error:#}"), "create certificates with altair certs create")];
+            let advice = "let the broker's user read the files, or create them with altair certs create";
+            return vec![problem(format!("{error:#}"), advice)];
         }
     };
     let advice = "use a valid certificate for server and client authentication from a CA in tls.ca";
