@@ -32,7 +32,6 @@ done
 for out in certs standby-certs; do altair certs create --out $out --host localhost; done
 for host in altair-{1,2,3}; do mkdir $host; cp certs/{broker.*,ca.crt} $host; done
 cp -r standby-certs standby-1
-install -D certs/ca.crt trust/ca.crt
 """
 INTRODUCTION, *SECTIONS = (ROOT / "docs/credentials.md").read_text().split("\n## ")
 PROCEDURES = {text.partition("\n")[0]: re.split(r"\n\d\. ", text)[1:] for text in SECTIONS}
@@ -74,11 +73,11 @@ class SecuredCluster(AltairCluster):
                 "tls.key": f"{host}/broker.key",
                 "tls.ca": f"{host}/ca.crt",
             }
-        self.shell(CREATE_FILES)
+        self.shell("", setup=CREATE_FILES)
 
-    def shell(self, commands: str) -> str:
-        """Run commands after the page's definitions, and return their output."""
-        script = SHELL_OVERRIDES + extract_commands(INTRODUCTION) + commands
+    def shell(self, commands: str, setup: str = "") -> str:
+        """Run `setup`, the page's definitions and the commands, and return their output."""
+        script = SHELL_OVERRIDES + setup + extract_commands(INTRODUCTION) + commands
         script = script.replace("--host ", "--host 127.0.0.1,")
         script = script.replace("standby-1:7400", self.standby.addresses("grpc"))
         result = subprocess.run(
