@@ -137,12 +137,14 @@ async fn files_are_released_only_when_older_checkpoint_no_longer_needs_them() {
     assert_eq!((checkpoints.len(), &checkpoints[0].groups[..]), (2, &[(1, 101, Some(mark))][..]));
 }
 
-#[tokio::test]
-async fn concurrent_requests_share_a_checkpoint_that_has_their_marks() {
+/// The writer steps only between polls. On its own thread, it could answer each request before the next one starts.
+#[test]
+fn concurrent_requests_share_a_checkpoint_that_has_their_marks() {
     let disk = FaultyDisk::new(1);
-    let (wal, _thread, _) = open_with_thread(Arc::new(disk.clone()), root(), sim_config());
+    let (mut sim, _) = WalHarness::open(&disk, 1).unwrap();
+    let wal = sim.wal.clone();
     for group in 1..=20 {
-        wal.create_group(group_spec(group)).await.unwrap();
+        sim.drive(wal.create_group(group_spec(group))).unwrap();
     }
     let requests = (1..=20).map(async |group| {
         let mark = ReplicaFlushPosition { group, replica: group + 100, ..ReplicaFlushPosition::default() };
@@ -151,9 +153,9 @@ async fn concurrent_requests_share_a_checkpoint_that_has_their_marks() {
         assert!(newest.groups.contains(&(group, group + 100, Some(mark))), "group {group}");
         id
     });
-    let ids = futures::future::join_all(requests).await;
+    let ids = sim.drive(futures::future::join_all(requests).map(Ok)).unwrap();
     assert!(ids.iter().all(|id| *id <= 2), "{ids:?}");
-    assert!(wal.checkpoint(Vec::new()).await.unwrap().id > ids[19]);
+    assert!(sim.drive(wal.checkpoint(Vec::new())).unwrap().id > ids[19]);
 }
 
 #[test]
