@@ -1,15 +1,19 @@
 //! Cron schedules together with topic changes, schemas, mirrors, resource files and backups.
 
+use std::pin::pin;
 use std::sync::Arc;
+use std::task::Poll;
 
 use disk::faulty::FaultyDisk;
 use engine::metadata::command::Command;
-use engine::metadata::cron::{Cron, CronCommand};
+use engine::metadata::cron::{Cron, CronAdvance, CronCommand, CronSettings};
 use engine::runtime::Clock;
+use futures::poll;
 use serde_json::{Value, json};
 
 use super::mirror_cluster::TestCluster;
 use crate::queues::cli::{run, run_err, run_json, run_ok};
+use crate::security::broker_context;
 use crate::support::rest::{http, send};
 use crate::support::{TEST_TIMEOUT, config, poll_until, start_with_clock};
 
@@ -205,6 +209,48 @@ async fn only_the_newest_missed_tick_is_written_after_an_outage() {
     metadata.propose(rewind, TEST_TIMEOUT).await.unwrap();
     let cron = wait_for(&cluster, "c", |cron| cron["last_tick_ms"] == next_ms + 60_000).await;
     assert_eq!(cron["skipped_ticks"], 2, "a written tick should not count as skipped");
+    cluster.stop().await;
+}
+
+/// Runs `request` while an advance of the only schedule is always in flight, as it can be while a schedule catches up.
+/// On a single thread, the broker cannot apply the advance before the request has read the schedule.
+async fn race_with_ticks<T>(cluster: &TestCluster, request: impl Future<Output = T>) -> T {
+    let metadata = cluster.0[0].node.metadata();
+    let current = || Cron::clone(metadata.image().crons.values().next().unwrap());
+    let (version, mut request) = (current().version, pin!(request));
+    loop {
+        let Cron { name, id, next_ms: from_ms, .. } = current();
+        let (to_ms, skip_reason) = (from_ms + 1, None);
+        let advance =
+            CronAdvance { name, id, version, from_ms, to_ms, is_written: true, skipped: 0, skip_reason };
+        let command = Command::Cron(CronCommand::Advance { advances: vec![advance], time_ms: 0 });
+        let mut tick = pin!(metadata.propose(command, TEST_TIMEOUT));
+        assert!(poll!(&mut tick).is_pending());
+        let polled = poll!(&mut request);
+        tick.await.unwrap();
+        if let Poll::Ready(response) = polled {
+            return response;
+        }
+    }
+}
+
+#[tokio::test]
+async fn update_and_pause_succeed_while_ticks_follow_without_a_gap() {
+    let cluster = TestCluster::start(1).await;
+    run_ok(&cluster.0[0], "topic create t --partitions 1").await;
+    cluster.send("POST crons", json!({ "name": "c", "topic": "t", "schedule": "0 0 29 2 *" })).await;
+    let stored = || cluster.0[0].node.metadata().image().crons.get("c").cloned().unwrap();
+    let (queues, context) = (&cluster.0[0].node.api().queues, broker_context());
+
+    let settings = CronSettings { ttl_ms: 7_000, ..CronSettings::default() };
+    let update = queues.update_cron(&context, "c".into(), settings, vec!["ttl_ms".into()], false);
+    let updated = race_with_ticks(&cluster, update).await.unwrap().cron;
+    assert!(updated.settings.ttl_ms == 7_000 && updated.last_ms.is_some(), "{updated:?}");
+    assert_eq!(updated, stored());
+
+    let paused = race_with_ticks(&cluster, queues.pause_cron(&context, "c".into(), true)).await.unwrap().cron;
+    assert!(paused.paused && paused.last_ms > updated.last_ms, "{paused:?}");
+    assert_eq!(paused, stored());
     cluster.stop().await;
 }
 

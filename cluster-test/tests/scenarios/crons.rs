@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use client::{Client, ClientConfig, ConsumerConfig, Position};
+use client::{Client, ConsumerConfig, Position};
 use cluster_test::harness::{TestCluster, eventually, print};
 use futures::future::try_join_all;
 use tokio::time::Instant;
@@ -29,10 +29,7 @@ async fn wait_for_ticks(client: &Client) -> Result<u32> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn hundred_schedules_write_each_tick_once_while_brokers_are_killed() -> Result<()> {
     let mut cluster = TestCluster::start(3).await?;
-    // A hundred concurrent requests queue behind the ticks that unoptimized brokers have yet to write.
-    let request_timeout_ms = TIMEOUT.as_millis().try_into()?;
-    let config = ClientConfig { request_timeout_ms, ..ClientConfig::new(cluster.brokers.bootstrap()) };
-    let client = Client::connect(config).await?;
+    let client = cluster.client().await?;
     let crons = client.crons();
     cluster.create_topic(&client, "ticks", 3, 3).await?;
     let settings = pb::CronSettings {

@@ -209,6 +209,8 @@ features! {
     DELIVERY_LOG = 16, "a log of each webhook's delivery attempts in a topic";
     /// Copies of records that only one queue receives, and the requests that retry or cancel a job.
     JOB_ACTIONS = 16, "retrying and cancelling single jobs, and redriving dead letters to one queue";
+    /// Adds [`super::cron::CronCommand::Update`].
+    CRON_UPDATES = 16, "cron schedules can be paused and updated without delay while they catch up";
 }
 
 /// The released builds, each with the highest level that it supports. Every release adds an entry. All of them

@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use engine::metadata::command::Command;
 use engine::metadata::cron::{CRON_BYTES_MAX, CRONS_MAX, Cron, CronCommand, CronSettings};
+use engine::metadata::feature_level;
+use engine::metadata::image::MetadataImage;
 use engine::security::{QuotaMetric, ResourceKind};
 use futures::future::BoxFuture;
 use tokio::time::Instant;
@@ -111,7 +113,8 @@ impl QueueLayer {
             self.validate_cron_record(&image, &cron)?;
             if !dry_run {
                 self.ensure_schedule_topic(context.deadline).await?;
-                self.put_cron(&cron, 0, context.deadline).await?;
+                let command = Command::Cron(CronCommand::put(cron.clone(), 0));
+                self.access.propose_metadata(command, context.deadline).await?;
             }
             Ok(self.cron_description(&context, cron))
         })
@@ -145,9 +148,7 @@ impl QueueLayer {
                     cron.set_by = self.access.storable_user_name(context.principal.name());
                 }
                 let next_ms = validate(&cron.name, &new, now_ms.max(cron.last_ms.unwrap_or(0)))?;
-                let has_new_ticks =
-                    (&new.schedule, &new.time_zone) != (&cron.settings.schedule, &cron.settings.time_zone);
-                if has_new_ticks && cron.next_ms > now_ms {
+                if !new.has_same_ticks(&cron.settings) && cron.next_ms > now_ms {
                     (cron.next_ms, cron.evaluated_ms) = (next_ms, cron.evaluated_ms.max(now_ms));
                 }
                 (cron.settings, cron.skip_reason) = (Arc::new(new), None);
@@ -334,7 +335,7 @@ impl QueueLayer {
         }
     }
 
-    /// Applies `update` to the current state at the current time, and repeats that if a tick intervenes.
+    /// Applies `update` to the current state at the current time, and repeats that after a conflict.
     async fn modify_cron(
         &self,
         context: &RequestContext,
@@ -343,27 +344,30 @@ impl QueueLayer {
         dry_run: bool,
         update: impl Fn(&mut Cron, i64) -> Result<(), ApiError>,
     ) -> Result<CronDescription, ApiError> {
+        let metadata = &self.access.deps().metadata;
         loop {
             let current = self.find_cron(context, operation, name)?;
-            let mut cron = current.clone();
-            update(&mut cron, self.tick_time_ms())?;
-            if cron != current && !dry_run {
-                cron.version += 1;
-                match self.put_cron(&cron, current.next_ms, context.deadline).await {
-                    Err(error) if error.code == ErrorCode::Conflict && Instant::now() < context.deadline => {
-                        self.try_refresh(context.deadline).await;
-                        continue;
-                    }
-                    result => result?,
+            let (mut cron, now_ms) = (current.clone(), self.tick_time_ms());
+            update(&mut cron, now_ms)?;
+            if cron == current || dry_run {
+                return Ok(self.cron_description(context, cron));
+            }
+            cron.version += 1;
+            let command = modify_command(&metadata.image(), &current, cron.clone(), now_ms);
+            match self.access.propose_metadata(Command::Cron(command), context.deadline).await {
+                Err(error) if error.code == ErrorCode::Conflict && Instant::now() < context.deadline => {
+                    self.try_refresh(context.deadline).await;
+                }
+                Err(error) => return Err(error),
+                Ok(_) => {
+                    // The stored schedule includes the ticks that preceded the command.
+                    let stored = metadata.image().crons.get(name).cloned();
+                    let stored =
+                        stored.filter(|stored| (stored.id, stored.version) == (cron.id, cron.version));
+                    return Ok(self.cron_description(context, stored.unwrap_or(cron)));
                 }
             }
-            return Ok(self.cron_description(context, cron));
         }
-    }
-
-    async fn put_cron(&self, cron: &Cron, expected_next_ms: i64, deadline: Instant) -> Result<(), ApiError> {
-        let command = Command::Cron(CronCommand::put(cron.clone(), expected_next_ms));
-        self.access.propose_metadata(command, deadline).await.map(drop)
     }
 
     fn cron_description(&self, context: &RequestContext, mut cron: Cron) -> CronDescription {
@@ -382,6 +386,20 @@ impl QueueLayer {
             (settings.key, settings.value, settings.headers) = Default::default();
         }
         CronDescription { cron, state, next_ticks_ms }
+    }
+}
+
+/// Returns the command that replaces `current` with `new`. A schedule that catches up advances all the time, so the
+/// command conflicts with a tick only where the change depends on it.
+fn modify_command(image: &MetadataImage, current: &Cron, new: Cron, now_ms: i64) -> CronCommand {
+    let times = |cron: &Cron| (cron.next_ms, cron.evaluated_ms, cron.last_ms);
+    if image.feature_level < feature_level::CRON_UPDATES || times(&new) != times(current) {
+        CronCommand::put(new, current.next_ms)
+    } else if new.settings.has_same_ticks(&current.settings) {
+        CronCommand::update(new, i64::MAX)
+    } else {
+        // Only a due tick of the old expression is kept. A later one could be a year away.
+        CronCommand::update(new, now_ms.max(current.next_ms))
     }
 }
 
@@ -438,4 +456,30 @@ fn merge(current: &CronSettings, new: CronSettings, fields: &[String]) -> Result
         }
     }
     Ok(merged)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn change_conflicts_only_with_the_ticks_on_which_it_depends() {
+        let current = Cron { next_ms: 10, ..Cron::default() };
+        let command = |feature_level, new: &Cron| {
+            modify_command(
+                &MetadataImage { feature_level, ..MetadataImage::default() },
+                &current,
+                new.clone(),
+                50,
+            )
+        };
+        let paused = Cron { paused: true, ..current.clone() };
+        assert_eq!(command(16, &paused), CronCommand::update(paused.clone(), i64::MAX));
+        assert_eq!(command(15, &paused), CronCommand::put(paused.clone(), 10));
+        let settings = Arc::new(CronSettings { schedule: "@daily".to_owned(), ..CronSettings::default() });
+        let rescheduled = Cron { settings, ..current.clone() };
+        assert_eq!(command(16, &rescheduled), CronCommand::update(rescheduled.clone(), 50));
+        let resumed = Cron { next_ms: 60, ..current.clone() };
+        assert_eq!(command(16, &resumed), CronCommand::put(resumed.clone(), 10));
+    }
 }

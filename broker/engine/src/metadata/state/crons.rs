@@ -19,6 +19,13 @@ impl MetadataState {
             CronCommand::PutWithUser { cron, expected_next_ms, set_by } => {
                 self.put_cron(cron, *expected_next_ms, Some(set_by.clone()))?;
             }
+            CronCommand::Update { cron, next_ms_max, set_by } => {
+                let stored = self.image.crons.get(&cron.name).filter(|stored| stored.next_ms <= *next_ms_max);
+                let &Cron { next_ms, evaluated_ms, last_ms, skipped, .. } =
+                    stored.ok_or_else(|| MetadataCommandError::CronChanged { name: cron.name.clone() })?;
+                let merged = Cron { next_ms, evaluated_ms, last_ms, skipped, ..Cron::clone(cron) };
+                self.put_cron(&merged, next_ms, set_by.clone())?;
+            }
             CronCommand::Delete { name, id } => {
                 if self.image.crons.get(name).is_some_and(|cron| cron.id == *id) {
                     Arc::make_mut(&mut self.image.crons).remove(name);

@@ -69,6 +69,26 @@ fn outdated_cron_commands_change_nothing() {
 }
 
 #[test]
+fn cron_update_keeps_the_ticks_that_precede_it() {
+    let (mut cluster, first) = (MetadataFixture::with_brokers(1), cron(1, 3));
+    let new = Cron { version: 2, paused: true, set_by: Some("ann".into()), ..cron(1, 4) };
+    let update = |cron: &Cron, next_ms_max| Command::Cron(CronCommand::update(cron.clone(), next_ms_max));
+    let conflicts = |cluster: &mut MetadataFixture, command| {
+        matches!(cluster.apply(command), Err(MetadataCommandError::CronChanged { .. }))
+    };
+    assert!(conflicts(&mut cluster, update(&new, 20)), "the schedule does not exist");
+    cluster.apply_ok(put(first.clone(), 0));
+    cluster.apply_ok(advance(&first, 20));
+    assert!(conflicts(&mut cluster, update(&new, 19)), "the next tick is too late");
+    assert!(conflicts(&mut cluster, update(&Cron { id: Uuid::nil(), ..new.clone() }, 20)));
+    cluster.apply_ok(update(&new, 20));
+    assert!(conflicts(&mut cluster, update(&new, 20)), "the version is outdated");
+    let expected = Cron { next_ms: 20, evaluated_ms: 11, last_ms: Some(10), skipped: 2, ..new.clone() };
+    assert_eq!(cluster.state.image().crons.get("1"), Some(&expected));
+    assert!(encode_commands(&[update(&new, 20)]).unwrap().ends_with(b"\x01\x14\0\0\0\0\x28\x01\x03ann"));
+}
+
+#[test]
 fn crons_have_a_stable_format() {
     let mut applied = sample_state();
     let (index, before) = (applied.state.image().version, applied.encode_snapshot().unwrap());
