@@ -28,7 +28,7 @@ pub(crate) enum ClusterCommand {
     /// Distribute replicas and leaders across the brokers as evenly as possible
     ///
     /// Automatic rebalancing tolerates an imbalance of up to 10% between brokers; this command also corrects
-    /// that remaining imbalance.
+    /// that remaining imbalance. A new controller first measures the traffic for 30 seconds.
     #[command(after_help = "Example: altair-cli cluster rebalance --dry-run")]
     Rebalance {
         #[command(flatten)]

@@ -35,6 +35,8 @@ pub(crate) fn plan_moves(input: &PlannerInput<'_>) -> Vec<Command> {
     others.into_iter().chain(leading).for_each(|(topic, partition)| planner.plan_partition(topic, partition));
     let no_moves_in_flight = planner.moves_in_flight == 0;
     let rebalance_requested = input.image.running_jobs().any(|job| job.start.spec == JobSpec::Rebalance);
+    // After a controller failover, many leaders are new and report a rate of zero, so wait for the second report.
+    let is_measuring = input.loads.is_first_report;
     if planner.commands.is_empty() && (input.auto_rebalance || rebalance_requested) {
         let tolerance = if rebalance_requested {
             rebalance::ImbalanceTolerance::NONE
@@ -42,12 +44,11 @@ pub(crate) fn plan_moves(input: &PlannerInput<'_>) -> Vec<Command> {
             rebalance::ImbalanceTolerance::DEFAULT
         };
         rebalance::balance_replicas(&mut planner, tolerance);
-        // After a controller failover, many leaders are new and report a rate of zero, so wait for the second report.
-        if planner.commands.is_empty() && (rebalance_requested || !input.loads.is_first_report) {
+        if planner.commands.is_empty() && !is_measuring {
             rebalance::balance_leaders(&mut planner, tolerance);
         }
     }
-    if no_moves_in_flight && planner.commands.is_empty() && rebalance_requested {
+    if no_moves_in_flight && planner.commands.is_empty() && rebalance_requested && !is_measuring {
         planner.end_rebalance();
     }
     planner.commands

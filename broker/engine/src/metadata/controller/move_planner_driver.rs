@@ -188,6 +188,17 @@ mod tests {
     }
 
     #[test]
+    fn requested_rebalance_also_waits_for_the_second_report() {
+        let (mut cluster, mut balancer) = (balanced_cluster(), BalancerState::default());
+        let job =
+            StartJob { id: Uuid::nil(), spec: JobSpec::Rebalance, started_by: String::new(), time_ms: 1 };
+        cluster.apply_ok(Command::StartJob(job));
+        assert_eq!(plan(&mut balancer, &cluster, &busy_report(&cluster, Some(IDLE))), []);
+        let commands = plan(&mut balancer, &cluster, &busy_report(&cluster, Some(BUSY)));
+        assert!(matches!(commands[..], [Command::EndJob { .. }]), "{commands:?}");
+    }
+
+    #[test]
     fn no_moves_are_planned_before_brokers_report_free_space() {
         let ((cluster, to), mut balancer) = (draining_cluster(), BalancerState::default());
         assert_eq!(plan(&mut balancer, &cluster, &Arc::default()), []);
