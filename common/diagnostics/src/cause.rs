@@ -70,6 +70,7 @@ causes! {
     RootKeyMissing: "root-key-missing", Threatens, "A broker's key source does not provide the root key in use, so the broker cannot restart.";
     CertificateExpired: "certificate-expired", Stops, "A certificate has expired, or expires soon.";
     CertificateUnusable: "certificate-unusable", Threatens, "A broker has not loaded its changed TLS files, or other brokers reject its certificate.";
+    CertificateHostMissing: "certificate-host-missing", Threatens, "A broker's certificate has none of the hosts that the broker advertises, so TLS clients reject it.";
     RecordsTooLarge: "records-too-large", Stops, "Records are rejected because they exceed the topic's size limit.";
     SchemaViolation: "schema-violation", Stops, "Records are rejected because they violate the topic's schema.";
     UnsupportedVersion: "unsupported-version", Stops, "A Kafka client is disconnected because it uses an unsupported request version.";

@@ -38,11 +38,15 @@ pub(super) fn check(config: &BrokerConfig, is_running: bool) -> Vec<Finding> {
 /// Returns what only the running broker knows: its peers and its clients.
 fn reported_findings(health: &serde_json::Value) -> Vec<Finding> {
     let conditions = health["conditions"].as_array().into_iter().flatten();
-    let mut findings: Vec<_> = conditions
-        .filter(|condition| condition["kind"] == "certificate-unusable")
-        .filter_map(|condition| condition["message"].as_str())
-        .map(|message| problem(format!("the broker reports: {message}"), "altair-cli explain"))
-        .collect();
+    let to_finding = |condition: &serde_json::Value| {
+        let message = format!("the broker reports: {}", condition["message"].as_str()?);
+        match condition["kind"].as_str()? {
+            "certificate-unusable" => Some(problem(message, "altair-cli explain")),
+            "certificate-host-missing" => Some(warning(message, "altair-cli explain")),
+            _ => None,
+        }
+    };
+    let mut findings: Vec<_> = conditions.filter_map(to_finding).collect();
     if health["components"]["certificate"]["details"]["overprivileged_clients"].as_u64() > Some(0) {
         let message =
             "a client uses a certificate that could also join as a broker; `altair-cli explain` names it";

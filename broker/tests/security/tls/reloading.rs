@@ -14,7 +14,7 @@ use wire::ids::BrokerId;
 
 use super::super::broker_context;
 use super::{TestCa, start_tls_cluster, valid_between};
-use crate::support::poll_until;
+use crate::support::{poll_until, start_on};
 
 fn files_with((certificate, key): (String, String), trusted: &[&TestCa]) -> TlsPemContents {
     TlsPemContents {
@@ -163,6 +163,46 @@ fn expiry_includes_only_the_issuing_ca() {
     let expiry = Member::new(files(&issuer, &[&unused, &issuer])).tls.expiry();
     let expected_ms = rcgen::date_time_ymd(3000, 1, 1).unix_timestamp() * 1_000;
     assert_eq!((expiry.setting, expiry.time_ms), ("tls.ca", expected_ms));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn health_warns_while_the_certificate_for_clients_has_no_advertised_host() {
+    let (ca, dir) = (TestCa::new(), tempfile::tempdir().unwrap());
+    let write_file = |name: &str, text: &str| {
+        std::fs::write(dir.path().join(name), text).unwrap();
+        dir.path().join(name).display().to_string()
+    };
+    let issue = |name: &str, hosts: &[&str]| {
+        let params = rcgen::CertificateParams::new(Vec::from_iter(hosts.iter().map(ToString::to_string)));
+        let (certificate, key) = ca.sign_with(params.unwrap(), name, true);
+        (write_file(&format!("{name}.crt"), &certificate), write_file(&format!("{name}.key"), &key))
+    };
+    let mut config = crate::support::config();
+    (config.tls.mode, config.tls.ca) = (TlsMode::Required, write_file("ca", &ca.1));
+    (config.tls.cert, config.tls.key) = issue("broker", &["a.example.test", "2001:db8::1"]);
+    (config.tls.clients_cert, config.tls.clients_key) = issue("clients", &["b.example.test"]);
+    config.kafka.addr = Some(([127, 0, 0, 1], 0).into());
+    (config.kafka.advertise, config.grpc.advertise) = ("a.example.test:1".into(), "[2001:db8::1]:1".into());
+    config.http.advertise = "proxy.test:1".into();
+    let broker = start_on(config, Arc::new(disk::faulty::FaultyDisk::without_crashes())).await.unwrap();
+
+    let problems = async || {
+        let conditions = broker.node.api().health().await.components()["certificate"].conditions.clone();
+        Vec::from_iter(conditions.into_iter().map(|found| (found.kind, found.error.unwrap_or_default())))
+    };
+    let reason = "tls.clients_cert is not valid for 2001:db8::1 or a.example.test";
+    let missing = [("certificate-host-missing".to_owned(), reason.to_owned())];
+    assert_eq!(problems().await, missing);
+    let stop = PlannedStop { broker: BrokerId(1), erases: false, allows_downtime: true };
+    let obstacles = broker.node.api().check_broker_stop(&broker_context(), stop).await;
+    assert_eq!(format!("{obstacles:?}"), "Ok([])");
+    for host in ["*.example.test", "2001:db8::1"] {
+        issue("clients", &[host]);
+        poll_until(&problems, Vec::is_empty).await;
+        issue("clients", &["proxy.test"]);
+        poll_until(&problems, |found| *found == missing).await;
+    }
+    broker.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -144,6 +144,11 @@ impl BrokerTlsContext {
         self.loaded.load().trust_problem()
     }
 
+    /// Describes the mismatch if clients would reject the certificate in use for each of `hosts`.
+    pub fn host_problem(&self, hosts: &[&str]) -> Option<String> {
+        self.loaded.load().host_problem(hosts)
+    }
+
     /// Reads the files, so that the result covers even a change that the reloader has not seen yet. Blocks.
     pub fn check_files(&self) -> Option<TlsProblem> {
         let is_loaded = (self.read_files)().is_ok_and(|files| files == self.loaded.load().files);

@@ -4,10 +4,11 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio_rustls::rustls::client::verify_server_name;
 use tokio_rustls::rustls::crypto::aws_lc_rs::default_provider;
 use tokio_rustls::rustls::pki_types::pem::PemObject as _;
-use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
-use tokio_rustls::rustls::server::{ClientCertVerifierBuilder, WebPkiClientVerifier};
+use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use tokio_rustls::rustls::server::{ClientCertVerifierBuilder, ParsedCertificate, WebPkiClientVerifier};
 use tokio_rustls::rustls::{ClientConfig, Error, RootCertStore, ServerConfig};
 
 use super::peer_trust::PeerCertificates;
@@ -154,6 +155,8 @@ pub(super) struct TlsCredentials {
     pub(super) issuer: Arc<RootCertStore>,
     pub(super) certificates: PeerCertificates,
     pub(super) expiry: CertificateExpiry,
+    /// The certificate that clients see.
+    client_facing: CertificateDer<'static>,
     /// Omits intermediates, because a chain can carry an expired one that no verifier needs.
     validities: Vec<Validity>,
 }
@@ -203,6 +206,7 @@ impl TlsCredentials {
             files,
             issuer: root_store(find_issuer(&chain, &authorities))?,
             certificates: PeerCertificates { chain: to_bytes(&chain), authorities: to_bytes(&authorities) },
+            client_facing: client_facing.0[0].clone(),
             client_listener: server(verifier(client_roots).allow_unauthenticated(), client_facing)?,
             peer_listener: server(verifier(broker_roots.clone()), (chain, key))?,
             peer_connector: Arc::new(peer_connector),
@@ -221,6 +225,17 @@ impl TlsCredentials {
             let state = if now < period.start { "is not valid yet" } else { "has expired" };
             (period.setting, format!("the certificate in {} {state}", period.setting))
         })
+    }
+
+    /// Describes the mismatch if clients would reject this broker's certificate for each of `hosts`.
+    pub(super) fn host_problem(&self, hosts: &[&str]) -> Option<String> {
+        let certificate = ParsedCertificate::try_from(&self.client_facing).ok()?;
+        let is_missing = |host: &&str| {
+            ServerName::try_from(*host).is_ok_and(|name| verify_server_name(&certificate, &name).is_err())
+        };
+        let setting = if self.files.for_clients.is_some() { "tls.clients_cert" } else { "tls.cert" };
+        (!hosts.is_empty() && hosts.iter().all(is_missing))
+            .then(|| format!("{setting} is not valid for {}", hosts.join(" or ")))
     }
 
     /// Says why brokers with the same `tls.ca` would reject this broker.
