@@ -415,6 +415,13 @@ pub enum Command {
     RecoverPartition(RecoverPartition),
     /// Lists the gaps that replicas have applied. Requires feature level 16.
     ReportOffsetGaps(Vec<(RaftGroupId, ReplicaId, OffsetGaps)>),
+    /// Moves the deletion time of a topic back, unless the topic has been undeleted. Requires feature level 16.
+    BackdateDeletion {
+        /// The topic.
+        id: TopicId,
+        /// Cluster time, as Unix time in milliseconds.
+        time_ms: i64,
+    },
 }
 
 /// The decision to continue a partition from one replica. Field order is part of the storage format.

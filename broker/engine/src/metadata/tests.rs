@@ -27,6 +27,7 @@ mod cluster_bootstrap;
 mod feature_levels;
 mod forwarded_batches;
 mod incarnation_renewal;
+mod lost_undelete;
 mod oversized_commands;
 
 const TEST_TIMEOUT: Duration = Duration::from_secs(90);
@@ -60,13 +61,25 @@ struct TestBrokerOptions {
     /// The highest feature level that the broker supports.
     level: u32,
     disk: Arc<dyn disk::Disk>,
+    delete_retention: Duration,
 }
 
 impl TestBrokerOptions {
     fn new(id: u32, seeds: &[String], bootstrap_expect: u32) -> Self {
         let (seeds, addr) = (seeds.to_vec(), test_support::free_address().to_string());
         let (level, disk) = (super::feature_level::NEWEST, Arc::new(OsDisk::new()));
-        Self { id, seeds, bootstrap_expect, addr, advertise: None, cluster_name: "altair", level, disk }
+        let (cluster_name, delete_retention) = ("altair", Duration::from_secs(3600));
+        Self {
+            id,
+            seeds,
+            bootstrap_expect,
+            addr,
+            advertise: None,
+            cluster_name,
+            level,
+            disk,
+            delete_retention,
+        }
     }
 }
 
@@ -135,7 +148,7 @@ async fn start_broker(root: &Path, options: TestBrokerOptions) -> TestBroker {
         seeds: options.seeds,
         bootstrap_expect: options.bootstrap_expect,
         metadata_voters: 3,
-        delete_retention: Duration::from_secs(3600),
+        delete_retention: options.delete_retention,
         offset_retention: Duration::from_secs(3600),
         initial_rebalance_delay: Duration::from_secs(3),
         replace_after: Duration::from_secs(600),

@@ -22,6 +22,7 @@ use tokio_util::sync::CancellationToken;
 use wire::ids::{BrokerId, RaftGroupId};
 
 use super::command::Command;
+use super::feature_level;
 use super::image::MetadataImage;
 use super::replication::pending_leader_requests::ProposeOutcome;
 use super::replication::proposer::propose_local;
@@ -29,11 +30,11 @@ use super::shared_context::SharedMetadataContext;
 use crate::raft::{DiskStatus, PeerHealth, PeerLiveness, RaftGroupStatus, WithdrawalCause};
 use crate::runtime::TaskSubject;
 use move_planner_driver::BalancerState;
-use reconcile::{MetadataMembershipChange, ObservedClusterState, reconcile};
+use reconcile::{ControllerPlan, MetadataMembershipChange, ObservedClusterState, reconcile};
 
 /// Maximum interval between two reconciliations. A change of the image or of a peer's liveness triggers one
 /// earlier.
-const MAX_RECONCILE_INTERVAL: Duration = Duration::from_millis(500);
+pub(super) const MAX_RECONCILE_INTERVAL: Duration = Duration::from_millis(500);
 /// Minimum interval between two reconciliations, which limits the cost of a burst of changes.
 const MIN_RECONCILE_INTERVAL: Duration = Duration::from_millis(20);
 /// How long a new leader waits for heartbeats before it declares any broker dead.
@@ -106,6 +107,15 @@ impl ControllerState {
             .unwrap_or_default()
     }
 
+    /// Returns the time by which deleted topics expire. Recovered metadata may have missed an undelete. Below the level
+    /// at which a recovery restarts their retention, each controller waits that long instead.
+    fn retention_time_ms(&self, core: &SharedMetadataContext, image: &MetadataImage) -> Option<i64> {
+        let must_wait = image.is_recovered()
+            && image.feature_level < feature_level::OFFSET_GAPS
+            && self.leader_since.elapsed() < core.config.delete_retention;
+        core.retention_time_ms().filter(|_| !must_wait)
+    }
+
     /// Updates the set of dead brokers, keeping the time at which each was first observed as dead.
     fn record_dead(&mut self, dead: &BTreeSet<BrokerId>) {
         self.dead_since.retain(|broker, _| dead.contains(broker));
@@ -165,6 +175,8 @@ async fn reconcile_once(core: &SharedMetadataContext, state: &mut ControllerStat
         }
     }
     let Some(status) = core.status() else { return };
+    // A new leader's image can lack committed changes. Planning from it could purge a topic that must be kept.
+    let is_caught_up = core.shared.applied_term() == status.term;
     let image = core.image();
     let health = core.groups.peers().health();
     let is_dead = |id: &BrokerId| health.get(id).is_none_or(|peer| peer.liveness == PeerLiveness::Dead);
@@ -196,12 +208,12 @@ async fn reconcile_once(core: &SharedMetadataContext, state: &mut ControllerStat
         long_dead,
         target_voters: target_voter_count(core.config.metadata_voters, &image),
         now_ms: core.now_ms(),
-        retention_time_ms: core.retention_time_ms(),
+        retention_time_ms: state.retention_time_ms(core, &image),
         delete_retention_ms: i64::try_from(delete_retention).unwrap_or(i64::MAX),
     };
-    let mut actions = reconcile(&view);
+    let mut actions = if is_caught_up { reconcile(&view) } else { ControllerPlan::default() };
     let is_failure_detection_reliable = view.is_failure_detection_reliable;
-    if actions.commands.is_empty() && is_failure_detection_reliable {
+    if is_caught_up && actions.commands.is_empty() && is_failure_detection_reliable {
         actions.commands = state.balance(core, &image);
     }
     if !actions.commands.is_empty() {

@@ -61,7 +61,7 @@ pub(crate) struct ObservedClusterState<'a> {
     pub(crate) target_voters: u32,
     /// The timestamp for the planned commands, as Unix time in milliseconds.
     pub(crate) now_ms: i64,
-    /// The time used to decide when deleted topics are purged, or `None` while the cluster time is uncertain.
+    /// The time used to decide when deleted topics are purged, or `None` while none may expire.
     pub(crate) retention_time_ms: Option<i64>,
     pub(crate) delete_retention_ms: i64,
 }
@@ -214,7 +214,11 @@ fn purge_deleted_topics(view: &ObservedClusterState<'_>, commands: &mut Vec<Comm
         if age >= view.delete_retention_ms {
             commands.push(Command::PurgeTopic { id: topic.id });
         } else if can_correct_time && age < -MAX_CLOCK_SKEW_MS {
-            commands.push(Command::DeleteTopic { id: topic.id, time_ms: now_ms });
+            commands.push(if view.image.feature_level >= feature_level::OFFSET_GAPS {
+                Command::BackdateDeletion { id: topic.id, time_ms: now_ms }
+            } else {
+                Command::DeleteTopic { id: topic.id, time_ms: now_ms }
+            });
         }
     }
 }
@@ -554,6 +558,25 @@ mod tests {
         );
         cluster.apply_ok(delete);
         assert!(reconcile(&view_before_deletion(cluster.state.image())).commands.is_empty());
+    }
+
+    #[test]
+    fn correction_of_a_deletion_time_does_not_undo_a_concurrent_undelete() {
+        let mut cluster = MetadataFixture::with_brokers(3);
+        set_members(&mut cluster.state, &[1, 2, 3], &[]);
+        cluster.apply_ok(Command::RaiseLevel { level: feature_level::NEWEST });
+        let id = TopicId(Uuid::from_u128(1));
+        cluster.apply_ok(Command::CreateTopic(new_topic(1, "t", 1, 1)));
+        cluster.apply_ok(Command::DeleteTopic { id, time_ms: 950 });
+        let mut planned = Vec::new();
+        purge_deleted_topics(&view_before_deletion(cluster.state.image()), &mut planned);
+        let [correction] = &planned[..] else { panic!("expected one correction: {planned:?}") };
+        let deleted_ms = |cluster: &MetadataFixture| cluster.state.image().topics[&id].deleted_ms;
+        cluster.apply_ok(correction.clone());
+        assert_eq!(deleted_ms(&cluster), Some(-MAX_CLOCK_SKEW_MS));
+        cluster.apply_ok(Command::UndeleteTopic { id, time_ms: 0 });
+        cluster.apply_ok(correction.clone());
+        assert_eq!(deleted_ms(&cluster), None);
     }
 
     #[test]

@@ -202,6 +202,7 @@ impl MetadataState {
             }
             Command::RecoverPartition(command) => self.recover_partition(command),
             Command::ReportOffsetGaps(reports) => Ok(self.report_offset_gaps(reports)),
+            Command::BackdateDeletion { id, time_ms } => self.backdate_deletion(*id, *time_ms),
             Command::AddReplica { group, to } => self.add_replica(*group, *to),
             Command::DropReplica { group, replica } => self.drop_replica(*group, *replica),
             Command::CompleteDrop { group, replica } => self.complete_drop(*group, *replica),

@@ -175,6 +175,16 @@ impl MetadataState {
         Ok(CommandReply::Done)
     }
 
+    pub(super) fn backdate_deletion(
+        &mut self,
+        id: TopicId,
+        time_ms: i64,
+    ) -> Result<CommandReply, MetadataCommandError> {
+        let topic = self.topic_mut(id)?;
+        topic.deleted_ms = topic.deleted_ms.map(|deleted_ms| deleted_ms.min(time_ms));
+        Ok(CommandReply::Done)
+    }
+
     /// Restores a deleted topic, optionally under a new name.
     pub(super) fn undelete_topic(
         &mut self,
