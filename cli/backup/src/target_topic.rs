@@ -7,8 +7,10 @@
 //! first, because the records may not fit on the brokers' disks.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use client::ClientError;
+use tokio::time::{Instant, sleep};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::limits::BATCH_BYTES_MAX;
@@ -22,6 +24,7 @@ use crate::tiering_settings;
 pub(crate) const RESTORING_SETTING: &str = "restoring";
 /// How long to wait for the partitions of a new topic to elect leaders, in milliseconds.
 const LEADER_TIMEOUT_MS: u32 = 30_000;
+const RETRY_BACKOFF: Duration = Duration::from_millis(200);
 /// The largest `max_batch_bytes` that every version of the broker accepts.
 const BASELINE_BATCH_BYTES_MAX: usize = 8 << 20;
 
@@ -142,8 +145,24 @@ impl TargetTopic<'_> {
         Ok(created.topic.unwrap_or_default())
     }
 
-    /// Creates the topic with the settings that it has during the restore.
+    /// Creates the topic with the settings that it has during the restore. The request waits for the leaders, so it
+    /// is likely to be in progress when a broker fails.
     pub(crate) async fn create_closed(&self) -> Result<(), ApiError> {
+        let deadline = Instant::now() + self.cluster.timeout;
+        let mut result = self.request_closed_topic().await;
+        while result.as_ref().is_err_and(|error| error.retriable() && !error.definite())
+            && Instant::now() < deadline
+        {
+            sleep(RETRY_BACKOFF).await;
+            result = match self.request_closed_topic().await {
+                Err(error) if error.code == ErrorCode::TopicExists && self.check_target().await? => Ok(()),
+                result => result,
+            };
+        }
+        result
+    }
+
+    async fn request_closed_topic(&self) -> Result<(), ApiError> {
         let backup = &self.source;
         let none = |key: &str| (key.to_owned(), "none".to_owned());
         let temporary_config = |max_batch_bytes: usize| {

@@ -476,6 +476,21 @@ scenario_restored_backup() {
   expect_from $((1001 + (1 << 31) + 35)) 5 9
 }
 
+# The brokers crash while the request that creates the topic waits for its leaders.
+scenario_crash_during_restore() {
+  new_cluster 3
+  cli topic create wide --partitions 100
+  topic=wide produce 0 999
+  cli backup create nightly --to backups --topic wide
+  cli backup restore nightly --from backups --topic wide --as copy &
+  restore=$!
+  until curl -fs 127.0.1.1:8080/api/v1/topics | grep -q '"copy"'; do :; done
+  crash 1 2 3
+  start 1 2 3
+  wait "$restore"
+  topic=copy consume | sort | diff - <(records 0 999 | sort)
+}
+
 scenario_restored_directories() {
   new_cluster 3
   follow backup-and-recovery.md#copy-the-data-directories

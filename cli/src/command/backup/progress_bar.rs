@@ -7,6 +7,7 @@ use std::time::Duration;
 use backup::CopyProgress;
 use indicatif::{ProgressBar, ProgressStyle};
 use wire::api_error::ApiError;
+use wire::error_code::ErrorCode;
 
 use crate::context::CommandContext;
 use crate::exit_codes::{CommandFailure, ERROR};
@@ -46,10 +47,33 @@ pub(super) async fn with_progress_bar<T>(
     };
     bar.finish_and_clear();
     match result {
-        Some(result) => Ok(result?),
+        Some(result) => Ok(result.map_err(advise_resuming)?),
         None => {
             stderr_messages::note("interrupted: run the same command again to resume");
             Err(CommandFailure::Reported(ERROR))
         }
+    }
+}
+
+/// The default advice for an unknown outcome is meant for a single request.
+fn advise_resuming(error: ApiError) -> ApiError {
+    let is_unknown = matches!(error.code, ErrorCode::ConnectionLost | ErrorCode::OutcomeUnknown);
+    if is_unknown && error.hint.is_empty() {
+        error.hint("run the same command again to resume")
+    } else {
+        error
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_unknown_outcome_without_other_advice_is_resumed() {
+        let hint = |code, hint: &str| advise_resuming(ApiError::new(code, "failed").hint(hint)).hint;
+        assert_eq!(hint(ErrorCode::ConnectionLost, ""), "run the same command again to resume");
+        assert_eq!(hint(ErrorCode::ConnectionLost, "check the network"), "check the network");
+        assert_eq!(hint(ErrorCode::Denied, ""), "");
     }
 }
