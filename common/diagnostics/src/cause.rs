@@ -51,7 +51,7 @@ macro_rules! causes {
 causes! {
     LogConflict: "log-conflict", Stops, "A broker stopped because it has acknowledged writes that the other brokers have lost.";
     LinkBroken: "link-broken", Threatens, "Two running brokers cannot connect to each other, in one direction or in both.";
-    NoMajority: "no-majority", Stops, "A majority of a partition's replicas are unavailable, so the partition rejects writes.";
+    NoMajority: "no-majority", Stops, "A partition lacks a leader or a majority of its replicas, so it rejects writes.";
     TooFewInSync: "too-few-in-sync", Stops, "Fewer replicas are in sync than `min_insync_replicas` requires.";
     DiskFull: "disk-full", Stops, "A broker rejects writes because its disk is full.";
     NoQuorum: "no-quorum", Stops, "The metadata quorum has lost its majority.";

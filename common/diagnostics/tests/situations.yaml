@@ -565,6 +565,13 @@
 
 # Outages.
 
+- explain: topic orders
+  expect: no-majority
+  says: ["broker 3 is down: 1 partition lacks a leader"]
+  facts:
+    brokers: { 1: {}, 2: {}, 3: { presence: down } }
+    partitions: { orders/0: { leader: 3, replicas: [1, 2, 3], standing: leaderless } }
+
 - explain: queue mail
   expect: no-majority
   state: stopped

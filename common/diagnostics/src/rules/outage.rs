@@ -14,6 +14,7 @@ pub(super) fn diagnose_cluster(facts: &Facts) -> RuleFindings {
     let down: Vec<u32> = facts.down_brokers().into_iter().collect();
     let impact = OutageImpact {
         unavailable: count(ReplicationStatus::NoMajority) + count(ReplicationStatus::Leaderless),
+        leaderless: count(ReplicationStatus::Leaderless),
         under_min_isr: count(ReplicationStatus::UnderMinIsr),
         unconfirmed: facts.partitions.values().map(|partition| u64::from(partition.unconfirmed)).sum(),
     };
@@ -50,6 +51,7 @@ pub(super) fn diagnose_partitions(facts: &Facts, partitions: &BTreeSet<&str>) ->
     let down: Vec<u32> = facts.down_brokers().intersection(&hosts).copied().collect();
     let impact = OutageImpact {
         unavailable: count(&[ReplicationStatus::NoMajority, ReplicationStatus::Leaderless]),
+        leaderless: count(&[ReplicationStatus::Leaderless]),
         under_min_isr: count(&[ReplicationStatus::UnderMinIsr]),
         unconfirmed: selected.iter().map(|partition| u64::from(partition.unconfirmed)).sum(),
     };
@@ -121,6 +123,8 @@ fn outage_findings(facts: &Facts, down: &[u32], impact: &OutageImpact) -> RuleFi
 struct OutageImpact {
     /// Partitions without a leader or a majority.
     unavailable: u64,
+    /// Those of them that have no leader. They may have a majority that is still electing one.
+    leaderless: u64,
     /// Partitions that reject writes because too few replicas are in sync.
     under_min_isr: u64,
     /// Partitions whose last known leader could not confirm that they accept writes.
@@ -138,12 +142,14 @@ fn outage_cause(facts: &Facts, down: &[u32], impact: &OutageImpact) -> Option<Ca
         .as_ref()
         .map(|reason| format!("topic changes and leader updates are blocked: {reason}"));
     let cause = if impact.unavailable > 0 {
-        let verb_phrase =
-            if impact.unavailable == 1 { "lacks a majority of its" } else { "lack a majority of their" };
-        let text = with_down_clause(format!(
-            "{} {verb_phrase} replicas",
-            pluralize(impact.unavailable, "partition")
-        ));
+        let problem = match (impact.unavailable, impact.leaderless) {
+            (1, 0) => "lacks a majority of its replicas",
+            (1, _) => "lacks a leader",
+            (_, 0) => "lack a majority of their replicas",
+            (all, leaderless) if all == leaderless => "lack a leader",
+            _ => "lack a leader or a majority of their replicas",
+        };
+        let text = with_down_clause(format!("{} {problem}", pluralize(impact.unavailable, "partition")));
         let certainty = if down.is_empty() { Certainty::Likely } else { Certainty::Proven };
         Cause::new(Code::NoMajority, text).with_certainty(certainty)
     } else if impact.under_min_isr > 0 {
