@@ -107,8 +107,9 @@ impl ControllerState {
             .unwrap_or_default()
     }
 
-    /// Returns the time by which deleted topics expire. Recovered metadata may have missed an undelete. Below the level
-    /// at which a recovery restarts their retention, each controller waits that long instead.
+    /// Returns the current time for the retention of deleted topics, or `None` while none may expire. Recovered metadata
+    /// may have missed an undelete. Below level 16, a recovery does not restart the retention, so each new controller
+    /// first waits for one retention period.
     fn retention_time_ms(&self, core: &SharedMetadataContext, image: &MetadataImage) -> Option<i64> {
         let must_wait = image.is_recovered()
             && image.feature_level < feature_level::OFFSET_GAPS

@@ -52,6 +52,12 @@ impl MetadataState {
             return Err(MetadataCommandError::UnsupportedLevel { broker, supported, level });
         }
         if level > self.image.feature_level {
+            // The controller stops waiting for a lost undelete at this level.
+            let restarts_retention =
+                self.image.feature_level < feature_level::OFFSET_GAPS && level >= feature_level::OFFSET_GAPS;
+            if restarts_retention && self.image.is_recovered() {
+                self.postpone_purges();
+            }
             self.image.feature_level = level;
             self.backfill_creation_markers();
             self.image.update_cluster_limits();

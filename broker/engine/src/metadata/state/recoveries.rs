@@ -31,7 +31,7 @@ impl MetadataState {
 
     /// Restarts the retention of deleted topics, because an operator may have to repeat a lost undelete. The controller
     /// replaces a deletion time in the future with the current one.
-    fn postpone_purges(&mut self) {
+    pub(super) fn postpone_purges(&mut self) {
         const CENTURY_MS: i64 = 100 * 365 * 86_400_000;
         let deleted = self.image.topics.values().filter(|topic| topic.deleted_ms.is_some());
         for id in deleted.map(|topic| topic.id).collect::<Vec<_>>() {
@@ -228,5 +228,21 @@ mod tests {
             assert_eq!(producer_of(&state).id == producer.id, keeps_id);
         }
         cluster.apply_ok(commit);
+    }
+
+    #[test]
+    fn finalizing_an_upgrade_postpones_purges_only_after_a_recovery() {
+        for is_recovered in [false, true] {
+            let mut cluster = MetadataFixture::with_brokers(1);
+            cluster.apply_ok(Command::RaiseLevel { level: feature_level::OFFSET_GAPS - 1 });
+            cluster.apply_ok(Command::CreateTopic(new_topic(1, "t", 1, 1)));
+            let id = cluster.state.image().topic("t").unwrap().id;
+            cluster.apply_ok(Command::DeleteTopic { id, time_ms: 5 });
+            if is_recovered {
+                cluster.apply_ok(Command::SkipIds { count: SKIPPED_IDS });
+            }
+            cluster.apply_ok(Command::RaiseLevel { level: feature_level::OFFSET_GAPS });
+            assert_eq!(cluster.state.image().topics[&id].deleted_ms > Some(5), is_recovered);
+        }
     }
 }
