@@ -68,13 +68,18 @@ impl TargetTopic<'_> {
             self.check_settings().await?;
             return Ok(false);
         };
+        self.check_resumable(&existing).map(|()| true)
+    }
+
+    /// Fails with `TopicExists` unless an attempt of this restore has created the topic.
+    fn check_resumable(&self, existing: &pb::TopicInfo) -> Result<(), ApiError> {
         let is_restoring = existing.overridden.iter().any(|key| key == RESTORING_SETTING);
         let description = existing.config.get("description").map(String::as_str).unwrap_or_default();
         if is_restoring
             && description == self.restore_description
             && existing.partitions.len() == self.source.partitions.len()
         {
-            return Ok(true);
+            return Ok(());
         }
         let exists = ApiError::new(ErrorCode::TopicExists, format!("topic {:?} already exists", self.name));
         Err(match is_restoring {
@@ -148,15 +153,19 @@ impl TargetTopic<'_> {
     /// Creates the topic with the settings that it has during the restore. The request waits for the leaders, so it
     /// is likely to be in progress when a broker fails.
     pub(crate) async fn create_closed(&self) -> Result<(), ApiError> {
-        let deadline = Instant::now() + self.cluster.timeout;
         let mut result = self.request_closed_topic().await;
-        while result.as_ref().is_err_and(|error| error.retriable() && !error.definite())
-            && Instant::now() < deadline
-        {
+        if !result.as_ref().is_err_and(|error| error.retriable() && !error.definite()) {
+            return result;
+        }
+        let deadline = Instant::now() + self.cluster.timeout;
+        // `TopicExists` is retried too, because the broker that describes the topic may not have applied it yet.
+        let is_retried = |error: &ApiError| error.retriable() || error.code == ErrorCode::TopicExists;
+        while result.as_ref().is_err_and(is_retried) && Instant::now() < deadline {
             sleep(RETRY_BACKOFF).await;
-            result = match self.request_closed_topic().await {
-                Err(error) if error.code == ErrorCode::TopicExists && self.check_target().await? => Ok(()),
-                result => result,
+            result = match self.describe().await {
+                Ok(Some(existing)) => return self.check_resumable(&existing),
+                Ok(None) => self.request_closed_topic().await,
+                Err(error) => Err(error),
             };
         }
         result

@@ -484,7 +484,7 @@ scenario_crash_during_restore() {
   cli backup create nightly --to backups --topic wide
   cli backup restore nightly --from backups --topic wide --as copy &
   restore=$!
-  until curl -fs 127.0.1.1:8080/api/v1/topics | grep -q '"copy"'; do :; done
+  until curl -fs 127.0.1.1:8080/api/v1/topics | grep -q '"copy"'; do kill -0 "$restore"; done
   crash 1 2 3
   start 1 2 3
   wait "$restore"
