@@ -23,6 +23,7 @@ mod rest;
 mod rest_idempotency_keys;
 mod rest_independent_records;
 mod rest_settings;
+mod restore_resumption;
 mod schema_cli;
 mod schema_codecs;
 mod schema_conversion;

@@ -163,6 +163,28 @@ async fn damage_stops_a_restore_which_then_resumes_or_skips_it() {
 }
 
 #[tokio::test]
+async fn repeated_restore_leaves_an_opened_topic_unchanged() {
+    let ([machine, _], store) = (BrokerMachine::pair(), Arc::<MemoryStore>::default());
+    let (broker, target) = (machine.start(URL, &store).await, support::start().await);
+    let empty = json!({ "name": "a", "partitions": 1, "config": { "remote_storage_enable": "true" } });
+    send(http(&broker), "POST /api/v1/topics", empty).await;
+    broker.topic("t", 1).await;
+    enable(&broker).await;
+    produce(&broker, "x").await;
+    let intact = snapshot_with(&store, &[r#""name":"a""#, r#""name":"t""#, r#"]],"stable_offset":1"#]).await;
+    broker.stop().await;
+
+    let (mut damaged, chunk) = (intact.clone(), find(&intact, "/000000"));
+    damaged.insert(chunk.clone(), vec![0; intact[&chunk].len()].into());
+    restore(&target, &damaged, "", 1).await;
+    restore(&target, &intact, "--topic a", 0).await;
+    send(http(&target), "POST /api/v1/messages", json!({ "topic": "a", "value": "new" })).await;
+    assert_mentions(&restore(&target, &intact, "", 0).await, "topic a was restored by an earlier attempt");
+    assert_eq!([records(&target, "a").await, records(&target, "t").await], ["0=new", "0=x"]);
+    target.stop().await;
+}
+
+#[tokio::test]
 async fn quarantined_segments_and_deleted_topics_are_restored_only_on_request() {
     let ((original, copy, store), target) = (quarantine::original_and_copy().await, support::start().await);
     quarantine::upload_and_stop(original.start(URL, &store).await, "b", 2).await;

@@ -7,6 +7,7 @@ use wire::error_code::ErrorCode;
 use wire::pb;
 
 use crate::manifest_format::{CronBackup, TopicBackup};
+use crate::target_topic::RestoreStage;
 
 /// Adds each schedule to its topic.
 pub(crate) async fn save(client: &Client, topics: &mut [TopicBackup]) -> Result<(), ApiError> {
@@ -37,6 +38,7 @@ pub(crate) async fn restore(
     client: &Client,
     crons: &[CronBackup],
     topic: &str,
+    stage: RestoreStage,
 ) -> Result<Vec<String>, ApiError> {
     let mut notes = Vec::new();
     for cron in crons {
@@ -56,9 +58,13 @@ pub(crate) async fn restore(
             Ok(_) => {
                 format!("cron schedule {name} is restored and paused; next: altair-cli cron resume {name}")
             }
-            Err(error) if error.code == ErrorCode::CronExists => {
+            Err(error) if error.code == ErrorCode::CronExists && stage == RestoreStage::Missing => {
                 format!("cron schedule {name} already exists, and is unchanged")
             }
+            Err(error) if error.code == ErrorCode::CronExists => format!(
+                "cron schedule {name} already exists, and is unchanged. If an earlier attempt left it paused: \
+                 altair-cli cron resume {name}"
+            ),
             Err(error) if error.retriable() || !error.definite() => return Err(error),
             Err(error) => format!("cron schedule {name} was not restored: {}", error.message),
         });

@@ -28,6 +28,7 @@ mod batch_editing;
 mod cluster_clients;
 mod create;
 mod crons;
+mod earlier_attempts;
 mod excluded_batches;
 mod file_naming;
 mod group_positions;

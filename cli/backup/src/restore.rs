@@ -1,5 +1,7 @@
 //! Restores topics from a backup.
 
+use std::collections::BTreeSet;
+
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
@@ -8,6 +10,7 @@ use wire::topic_name;
 
 use crate::cluster_clients::ClusterClients;
 use crate::crons;
+use crate::earlier_attempts::find_stages;
 use crate::excluded_batches::ExcludedBatches;
 use crate::file_naming;
 use crate::manifest_format::TopicBackup;
@@ -20,7 +23,7 @@ use crate::restore_offsets::OffsetRestorer;
 use crate::restore_partition::{RecordFileReader, restore_partition};
 use crate::restore_point_search::select_topics;
 use crate::store::BackupStore;
-use crate::target_topic::TargetTopic;
+use crate::target_topic::{RestoreStage, TargetTopic};
 
 /// Number of partitions that are restored concurrently. Limits memory use.
 pub(crate) const MAX_CONCURRENT_PARTITIONS: usize = 4;
@@ -98,33 +101,43 @@ pub async fn restore(
         let (replication_factor, source) = (options.replication_factor, selected.topic.clone());
         let mut target = TargetTopic { cluster, name, restore_description, replication_factor, source };
         notes.push(Vec::from_iter(target.drop_unavailable_tiering().await?));
-        let is_resumed = target.check_target().await?;
-        topics.push((TopicRestorer { store, options, progress, target, selected }, is_resumed));
+        topics.push(TopicRestorer { store, options, progress, target, selected });
     }
+    let stages = find_stages(topics.iter_mut().map(|topic| &mut topic.target).collect()).await?;
+    let topics = Vec::from_iter(topics.into_iter().zip(stages));
     let points: Vec<&TopicRestorePoint> = topics.iter().map(|(topic, _)| &topic.selected).collect();
     // Schemas come first, so that a conflict stops the restore before any record could be misread.
     let schema_note = restore_schemas(cluster, store, options, &points).await?;
     notes.iter_mut().take(1).for_each(|notes| notes.extend(schema_note.clone()));
     if !options.dry_run {
-        topics.iter().for_each(|(topic, _)| progress.add_to_total(topic.selected.topic.records()));
+        let unfinished = || topics.iter().filter(|(_, stage)| *stage != RestoreStage::Opened);
+        unfinished().for_each(|(topic, _)| progress.add_to_total(topic.selected.topic.records()));
         // Read first: once the topics exist, the brokers may have no capacity left even for a dry run.
         let mut defaults = Vec::with_capacity(topics.len());
         for (topic, _) in &topics {
             defaults.push(topic.target.defaults().await?);
         }
-        for (topic, is_resumed) in &topics {
-            topic.restore_records(*is_resumed).await?;
+        for (topic, stage) in unfinished() {
+            topic.restore_records(*stage).await?;
         }
+        let mut paused_queue_notes = BTreeSet::new();
+        for (topic, _) in topics.iter().filter(|(_, stage)| *stage != RestoreStage::Missing) {
+            paused_queue_notes.extend(topic.offset_restorer().describe_paused_queues().await?);
+        }
+        notes.iter_mut().take(1).for_each(|notes| notes.extend(paused_queue_notes.clone()));
         // Restore queues after all topics exist, because a queue's dead-letter topic and log topic may be part
         // of the same restore.
-        for ((topic, _), notes) in topics.iter().zip(&mut notes) {
-            notes.extend(topic.offset_restorer().restore().await?);
+        for ((topic, stage), notes) in topics.iter().zip(&mut notes) {
+            if *stage != RestoreStage::Opened {
+                notes.extend(topic.offset_restorer().restore().await?);
+            }
             notes.extend(
-                crons::restore(&cluster.client, &topic.selected.topic.crons, &topic.target.name).await?,
+                crons::restore(&cluster.client, &topic.selected.topic.crons, &topic.target.name, *stage)
+                    .await?,
             );
         }
-        for (((topic, _), notes), defaults) in topics.iter().zip(&mut notes).zip(&defaults) {
-            notes.extend(topic.target.finish(defaults).await?);
+        for (((topic, stage), notes), defaults) in topics.iter().zip(&mut notes).zip(&defaults) {
+            notes.extend(topic.target.finish(*stage, defaults).await?);
         }
     }
     let restored = topics.into_iter().zip(notes).map(|((topic, _), notes)| {
@@ -210,9 +223,9 @@ struct TopicRestorer<'a> {
 
 impl TopicRestorer<'_> {
     /// Creates the topic, unless the restore is being resumed, and writes all records.
-    async fn restore_records(&self, is_resumed: bool) -> Result<(), ApiError> {
+    async fn restore_records(&self, stage: RestoreStage) -> Result<(), ApiError> {
         let backup = &self.selected.topic;
-        if !is_resumed {
+        if stage == RestoreStage::Missing {
             self.target.create_closed().await?;
         }
         let topic_dir = file_naming::topic_dir(&self.options.name, &backup.id);

@@ -12,7 +12,9 @@ use wire::error_code::ErrorCode;
 use wire::pb;
 
 use crate::group_positions::{options_to_proto, settings_to_proto, subscribes_to};
-use crate::manifest_format::{GroupBackup, PartitionBackup, QueueBackup, QueueProgressBackup, RunManifest};
+use crate::manifest_format::{
+    GroupBackup, PartitionBackup, QueueBackup, QueueProgressBackup, RunManifest, WebhookBackup,
+};
 
 /// Maximum number of settled records above the floor that one request reports.
 const MAX_SETTLED_PER_REQUEST: u64 = 100_000;
@@ -78,28 +80,7 @@ impl OffsetRestorer<'_> {
                 self.set_progress(&queue.name, progress).await?;
             }
             match &queue.settings.push {
-                // The route may already have written records that it read after the backup to its target
-                // topic.
-                Some(push) if is_new && push.url.starts_with("topic:") => notes.push(format!(
-                    "subscription {0}, which writes to another topic, is paused. To resume it: \
-                     altair-cli sub resume {0}",
-                    queue.name
-                )),
-                Some(push) if is_new => {
-                    let headers = match push.headers.is_empty() {
-                        true => String::new(),
-                        false => format!(
-                            ", and set the subscription's custom headers {} again",
-                            push.headers.join(", ")
-                        ),
-                    };
-                    notes.push(format!(
-                        "subscription {0} is paused and has a new secret. Configure the secret on the \
-                         webhook endpoint{headers}: altair-cli sub rotate-secret {0}; \
-                         altair-cli sub resume {0}",
-                        queue.name
-                    ));
-                }
+                Some(push) if is_new => notes.push(new_subscription_note(&queue.name, push)),
                 None if is_new && !queue.paused && losses.is_empty() => {
                     let request = pb::PauseQueueRequest { name: queue.name.clone(), paused: false };
                     self.client.queues().pause_queue(request).await.map_err(ClientError::into_api)?;
@@ -109,6 +90,25 @@ impl OffsetRestorer<'_> {
             notes.extend(losses);
         }
         Ok(notes)
+    }
+
+    /// Returns notes on the queues that an earlier attempt may have created and left paused. They stay paused,
+    /// because an operator may have paused them instead.
+    pub(crate) async fn describe_paused_queues(&self) -> Result<Vec<String>, ApiError> {
+        let existing = self.existing_queues().await?;
+        let is_paused =
+            |name: &str| existing.iter().any(|queue| queue.name == name && !queue.paused.is_empty());
+        let describe = |QueueBackup { name, settings, paused, .. }: &QueueBackup| match &settings.push {
+            Some(push) => {
+                Some(format!("if an earlier attempt created it, {}", new_subscription_note(name, push)))
+            }
+            None if *paused => None,
+            None => Some(format!(
+                "queue {name} is paused, possibly by an earlier attempt. Check its settings, then: \
+                 altair-cli group resume {name}"
+            )),
+        };
+        Ok(self.run.queues.iter().filter(|queue| is_paused(&queue.name)).filter_map(describe).collect())
     }
 
     /// Returns the groups that had committed offsets in the topic, with those offsets.
@@ -249,6 +249,25 @@ impl OffsetRestorer<'_> {
         }
         Ok(())
     }
+}
+
+/// Explains how to put a restored subscription into use.
+fn new_subscription_note(name: &str, push: &WebhookBackup) -> String {
+    // The route may already have written records that it read after the backup to its target topic.
+    if push.url.starts_with("topic:") {
+        return format!(
+            "subscription {name}, which writes to another topic, is paused. To resume it: \
+             altair-cli sub resume {name}"
+        );
+    }
+    let headers = match push.headers.is_empty() {
+        true => String::new(),
+        false => format!(", and set the subscription's custom headers {} again", push.headers.join(", ")),
+    };
+    format!(
+        "subscription {name} is paused and has a new secret. Configure the secret on the webhook \
+         endpoint{headers}: altair-cli sub rotate-secret {name}; altair-cli sub resume {name}"
+    )
 }
 
 /// Clips `ranges` to the bounds and splits them into chunks of at most [`MAX_SETTLED_PER_REQUEST`] records.

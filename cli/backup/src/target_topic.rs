@@ -22,11 +22,23 @@ use crate::tiering_settings;
 
 /// The topic setting that closes a topic to all clients except a restore.
 pub(crate) const RESTORING_SETTING: &str = "restoring";
+/// Precedes the part of a description that identifies a set of topics. See [`crate::earlier_attempts`].
+pub(crate) const SELECTION_SEPARATOR: &str = "; the last of ";
 /// How long to wait for the partitions of a new topic to elect leaders, in milliseconds.
 const LEADER_TIMEOUT_MS: u32 = 30_000;
 const RETRY_BACKOFF: Duration = Duration::from_millis(200);
 /// The largest `max_batch_bytes` that every version of the broker accepts.
 const BASELINE_BATCH_BYTES_MAX: usize = 8 << 20;
+
+/// The state in which a restore finds one of its topics.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum RestoreStage {
+    Missing,
+    /// An earlier attempt has created the topic, which may be incomplete.
+    Closed,
+    /// An earlier attempt has completed the topic. Clients may have used it since, so it must not be changed.
+    Opened,
+}
 
 pub(crate) struct TargetTopic<'a> {
     pub cluster: &'a ClusterClients,
@@ -59,39 +71,25 @@ impl TargetTopic<'_> {
         Ok(Some(format!("{} is restored to the brokers' disks, without tiered storage: {reason}", self.name)))
     }
 
-    /// Checks that the topic can be restored. Returns true if an earlier attempt has already created it.
-    ///
-    /// # Errors
-    /// `TopicExists` if the name belongs to another topic, or the error of a dry-run creation.
-    pub(crate) async fn check_target(&self) -> Result<bool, ApiError> {
-        let Some(existing) = self.describe().await? else {
-            self.check_settings().await?;
-            return Ok(false);
-        };
-        self.check_resumable(&existing).map(|()| true)
-    }
-
     /// Fails with `TopicExists` unless an attempt of this restore has created the topic.
-    fn check_resumable(&self, existing: &pb::TopicInfo) -> Result<(), ApiError> {
-        let is_restoring = existing.overridden.iter().any(|key| key == RESTORING_SETTING);
-        let description = existing.config.get("description").map(String::as_str).unwrap_or_default();
-        if is_restoring
-            && description == self.restore_description
+    pub(crate) fn check_resumable(&self, existing: &pb::TopicInfo) -> Result<(), ApiError> {
+        let description = restore_description(existing).map(without_selection);
+        if description == Some(without_selection(&self.restore_description))
             && existing.partitions.len() == self.source.partitions.len()
         {
             return Ok(());
         }
         let exists = ApiError::new(ErrorCode::TopicExists, format!("topic {:?} already exists", self.name));
-        Err(match is_restoring {
-            true => exists
+        Err(match description {
+            Some(description) => exists
                 .reason(format!("the topic is {description}"))
                 .hint("finish that restore with the same point in time, or delete the topic first"),
-            false => exists.hint("restore the topic under another name, or delete the existing topic first"),
+            None => exists.hint("restore the topic under another name, or delete the existing topic first"),
         })
     }
 
     /// Checks with dry runs that the cluster accepts the topic, and the settings that the last step applies.
-    async fn check_settings(&self) -> Result<(), ApiError> {
+    pub(crate) async fn check_settings(&self) -> Result<(), ApiError> {
         let defaults = self.create(BTreeMap::new(), true).await?.config;
         let mut config = self.source.config.clone();
         config.retain(|key, value| defaults.get(key).is_some_and(|default| *default != *value));
@@ -116,7 +114,7 @@ impl TargetTopic<'_> {
     }
 
     /// Describes the existing topic with the target name, if there is one.
-    async fn describe(&self) -> Result<Option<pb::TopicInfo>, ApiError> {
+    pub(crate) async fn describe(&self) -> Result<Option<pb::TopicInfo>, ApiError> {
         let request = pb::DescribeTopicsRequest { names: vec![self.name.clone()] };
         let response =
             self.cluster.client.admin().describe_topics(request).await.map_err(ClientError::into_api)?;
@@ -195,9 +193,18 @@ impl TargetTopic<'_> {
     }
 
     /// Applies the topic's saved settings and opens it to clients. Returns notes for the operator.
-    pub(crate) async fn finish(&self, defaults: &BTreeMap<String, String>) -> Result<Vec<String>, ApiError> {
+    pub(crate) async fn finish(
+        &self,
+        stage: RestoreStage,
+        defaults: &BTreeMap<String, String>,
+    ) -> Result<Vec<String>, ApiError> {
         let backup = &self.source;
-        let mut notes = Vec::new();
+        let mut notes =
+            Vec::from_iter(self.exceeded_size_limit().map(|limit| removed_limit_note(&self.name, limit)));
+        if stage == RestoreStage::Opened {
+            notes.push(format!("topic {} was restored by an earlier attempt, and is unchanged", self.name));
+            return Ok(notes);
+        }
         let pb::TopicInfo { config: current, overridden, .. } = self.describe().await?.unwrap_or_default();
         let (mut set, mut reset) = (BTreeMap::new(), vec![RESTORING_SETTING.to_owned()]);
         // Skip settings from a newer version that this cluster does not support.
@@ -209,10 +216,9 @@ impl TargetTopic<'_> {
                 set.insert(key.clone(), value.clone());
             }
         }
-        if let Some(limit) = self.exceeded_size_limit() {
+        if self.exceeded_size_limit().is_some() {
             reset.retain(|key| key != "retention_bytes");
             set.insert("retention_bytes".to_owned(), "none".to_owned());
-            notes.push(removed_limit_note(&self.name, limit));
         }
         let request = pb::UpdateTopicRequest {
             name: self.name.clone(),
@@ -248,6 +254,17 @@ impl TargetTopic<'_> {
             Err(error) => Err(error.into_api()),
         }
     }
+}
+
+/// Returns the description of a topic, if the topic is being restored.
+pub(crate) fn restore_description(topic: &pb::TopicInfo) -> Option<&str> {
+    let is_restoring = topic.overridden.iter().any(|key| key == RESTORING_SETTING);
+    is_restoring.then(|| topic.config.get("description").map(String::as_str).unwrap_or_default())
+}
+
+/// A restore may be resumed with other topics than it was started with.
+fn without_selection(description: &str) -> &str {
+    description.split_once(SELECTION_SEPARATOR).map_or(description, |(source, _)| source)
 }
 
 /// Explains how to apply a size limit that the restore has removed.

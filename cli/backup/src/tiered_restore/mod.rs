@@ -20,11 +20,12 @@ use self::partition_plan::PartitionPlan;
 use self::source_cluster::SourceCluster;
 use self::topic_selection::{SelectedTopic, select_topics};
 use crate::cluster_clients::ClusterClients;
+use crate::earlier_attempts::find_stages;
 use crate::manifest_format::TopicBackup;
 use crate::partition_client::PartitionClient;
 use crate::progress_counters::CopyProgress;
 use crate::restore::{MAX_CONCURRENT_PARTITIONS, check_rename};
-use crate::target_topic::TargetTopic;
+use crate::target_topic::{RestoreStage, TargetTopic};
 use crate::tiering_settings;
 
 /// A topic that was restored from remote storage.
@@ -57,10 +58,12 @@ pub async fn restore_tiered(
     for topic in selected {
         topics.push(plan_topic(cluster, source, topic).await?);
     }
+    let stages = find_stages(topics.iter_mut().map(|topic| &mut topic.target).collect()).await?;
     if !options.dry_run {
-        topics.iter().for_each(|topic| progress.add_to_total(topic.target.source.records()));
-        for TopicPlan { target, partitions, is_resumed, .. } in &topics {
-            if !is_resumed {
+        let unfinished = || topics.iter().zip(&stages).filter(|(_, stage)| **stage != RestoreStage::Opened);
+        unfinished().for_each(|(topic, _)| progress.add_to_total(topic.target.source.records()));
+        for (TopicPlan { target, partitions, .. }, stage) in unfinished() {
+            if *stage == RestoreStage::Missing {
                 target.create_closed().await?;
             }
             let producer = PartitionClient::new(cluster, &target.name, 0).init_producer().await?;
@@ -75,8 +78,9 @@ pub async fn restore_tiered(
             });
             stream::iter(copies).buffer_unordered(MAX_CONCURRENT_PARTITIONS).try_collect::<()>().await?;
         }
-        for topic in &topics {
-            topic.target.finish(&topic.defaults).await?.into_iter().for_each(|note| source.notify(note));
+        for (topic, stage) in topics.iter().zip(stages) {
+            let notes = topic.target.finish(stage, &topic.defaults).await?;
+            notes.into_iter().for_each(|note| source.notify(note));
         }
     }
     let result = |TopicPlan { target, .. }| RestoredTieredTopic {
@@ -92,7 +96,6 @@ struct TopicPlan<'a> {
     partitions: Vec<PartitionPlan>,
     /// The target cluster's default settings.
     defaults: BTreeMap<String, String>,
-    is_resumed: bool,
 }
 
 async fn plan_topic<'a>(
@@ -129,6 +132,5 @@ async fn plan_topic<'a>(
     let is_tiered = tiering_settings::is_tiered(config);
     tiering_settings::remove_unused(config, is_tiered);
     target.drop_unavailable_tiering().await?.into_iter().for_each(|note| source.notify(note));
-    let is_resumed = target.check_target().await?;
-    Ok(TopicPlan { target, partitions, defaults, is_resumed })
+    Ok(TopicPlan { target, partitions, defaults })
 }
