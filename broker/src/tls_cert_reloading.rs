@@ -84,7 +84,7 @@ pub(crate) fn spawn_reloader(tls: Arc<BrokerTlsContext>, expects_peers: bool, ap
             warn_about_expiry(api);
             Box::pin(async move {
                 // A failure has its own health condition.
-                reloader.run_pass(api).await;
+                reloader.run_pass(api, &api.certificate_hosts()).await;
                 Ok(())
             })
         },

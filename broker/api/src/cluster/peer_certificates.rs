@@ -1,7 +1,9 @@
-//! The inter-broker RPC with which a broker learns whether its peers would accept its new TLS files.
+//! Tells a broker whether its peers and its clients would accept its new TLS files.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 
+use engine::raft::HTTP_LISTENER;
 use engine::runtime::{CertificateReport, TlsPeers};
 use futures::future::BoxFuture;
 use wire::ids::BrokerId;
@@ -19,6 +21,21 @@ pub(super) fn register(handlers: &mut PeerHandlers<Api>) {
         // The empty report of a broker without TLS conflicts with no change.
         Ok(api.access.deps().tls.as_ref().map(|tls| tls.report()).unwrap_or_default())
     });
+}
+
+impl Api {
+    /// Returns the advertised hosts against which clients verify this broker's certificate. HTTP is often behind a
+    /// proxy with its own certificate, and an unused listener advertises a loopback address, so neither counts.
+    pub fn certificate_hosts(&self) -> Vec<String> {
+        let image = self.access.deps().metadata.image();
+        let listeners =
+            image.broker(self.access.broker_id).into_iter().flat_map(|broker| broker.listeners.iter());
+        let hosts: BTreeSet<&str> = (listeners.filter(|(name, _)| *name != HTTP_LISTENER))
+            .filter_map(|(_, address)| Some(address.rsplit_once(':')?.0.trim_matches(['[', ']'])))
+            .filter(|host| !host.parse().is_ok_and(|address: IpAddr| address.is_loopback()))
+            .collect();
+        hosts.into_iter().map(str::to_owned).collect()
+    }
 }
 
 impl TlsPeers for Api {

@@ -37,6 +37,7 @@ struct Member {
     reloader: TlsReloader,
     is_silent: bool,
     address: String,
+    hosts: Vec<String>,
 }
 
 /// Peers with IDs from 1.
@@ -61,12 +62,12 @@ impl Member {
         let tls =
             Arc::new(BrokerTlsContext::new(TlsMode::Required, CertUserNameField::CommonName, read).unwrap());
         let reloader = TlsReloader::new(tls.clone(), Arc::new(TcpNet), false);
-        Self { files, tls, reloader, is_silent: false, address: "127.0.0.1:0".to_owned() }
+        Self { files, tls, reloader, is_silent: false, address: "127.0.0.1:0".to_owned(), hosts: Vec::new() }
     }
 
     /// Returns the problem after one pass, or an empty string.
     async fn retry(&mut self, peers: &[&Self]) -> String {
-        self.reloader.run_pass(&Peers(peers)).await;
+        self.reloader.run_pass(&Peers(peers), &self.hosts).await;
         match self.tls.check_files() {
             Some(TlsProblem::NotLoaded(reason)) => reason,
             Some(TlsProblem::Untrusted(reason)) => format!("in use: {reason}"),
@@ -157,6 +158,24 @@ async fn broker_follows_a_peer_that_restarted_with_the_new_ca() {
     }
 }
 
+#[tokio::test]
+async fn missing_host_holds_up_a_renewal_only_while_clients_accept_the_certificate_in_use() {
+    let ca = TestCa::new();
+    let issue = |host: &str, end| {
+        let mut params = valid_between(2000, end);
+        params.subject_alt_names = vec![rcgen::SanType::DnsName(host.try_into().unwrap())];
+        files_with(ca.sign_with(params, "broker", true), &[&ca])
+    };
+    for (in_use, expected) in [
+        (issue("a.test", 3000), "tls.cert is not valid for a.test"),
+        (issue("a.test", 2001), ""),
+        (issue("b.test", 3000), ""),
+    ] {
+        let mut member = Member { hosts: vec!["a.test".to_owned()], ..Member::new(in_use) };
+        assert_eq!(member.replace(issue("c.test", 3000), &[]).await, expected);
+    }
+}
+
 #[test]
 fn expiry_includes_only_the_issuing_ca() {
     let [unused, issuer] = [2001, 3000].map(|end| TestCa::with_params(valid_between(2000, end)));
@@ -166,7 +185,7 @@ fn expiry_includes_only_the_issuing_ca() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn health_warns_while_the_certificate_for_clients_has_no_advertised_host() {
+async fn certificate_without_an_advertised_host_is_reported_and_does_not_replace_one_that_has_one() {
     let (ca, dir) = (TestCa::new(), tempfile::tempdir().unwrap());
     let write_file = |name: &str, text: &str| {
         std::fs::write(dir.path().join(name), text).unwrap();
@@ -191,8 +210,8 @@ async fn health_warns_while_the_certificate_for_clients_has_no_advertised_host()
         Vec::from_iter(conditions.into_iter().map(|found| (found.kind, found.error.unwrap_or_default())))
     };
     let reason = "tls.clients_cert is not valid for 2001:db8::1 or a.example.test";
-    let missing = [("certificate-host-missing".to_owned(), reason.to_owned())];
-    assert_eq!(problems().await, missing);
+    let condition = |kind: &str| [(kind.to_owned(), reason.to_owned())];
+    assert_eq!(problems().await, condition("certificate-host-missing"));
     let stop = PlannedStop { broker: BrokerId(1), erases: false, allows_downtime: true };
     let obstacles = broker.node.api().check_broker_stop(&broker_context(), stop).await;
     assert_eq!(format!("{obstacles:?}"), "Ok([])");
@@ -200,7 +219,7 @@ async fn health_warns_while_the_certificate_for_clients_has_no_advertised_host()
         issue("clients", &[host]);
         poll_until(&problems, Vec::is_empty).await;
         issue("clients", &["proxy.test"]);
-        poll_until(&problems, |found| *found == missing).await;
+        poll_until(&problems, |found| *found == condition("certificate-unusable")).await;
     }
     broker.stop().await;
 }

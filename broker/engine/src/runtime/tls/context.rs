@@ -145,7 +145,7 @@ impl BrokerTlsContext {
     }
 
     /// Describes the mismatch if clients would reject the certificate in use for each of `hosts`.
-    pub fn host_problem(&self, hosts: &[&str]) -> Option<String> {
+    pub fn host_problem(&self, hosts: &[String]) -> Option<String> {
         self.loaded.load().host_problem(hosts)
     }
 

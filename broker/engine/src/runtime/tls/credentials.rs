@@ -228,10 +228,11 @@ impl TlsCredentials {
     }
 
     /// Describes the mismatch if clients would reject this broker's certificate for each of `hosts`.
-    pub(super) fn host_problem(&self, hosts: &[&str]) -> Option<String> {
+    pub(super) fn host_problem(&self, hosts: &[String]) -> Option<String> {
         let certificate = ParsedCertificate::try_from(&self.client_facing).ok()?;
-        let is_missing = |host: &&str| {
-            ServerName::try_from(*host).is_ok_and(|name| verify_server_name(&certificate, &name).is_err())
+        let is_missing = |host: &String| {
+            ServerName::try_from(host.as_str())
+                .is_ok_and(|name| verify_server_name(&certificate, &name).is_err())
         };
         let setting = if self.files.for_clients.is_some() { "tls.clients_cert" } else { "tls.cert" };
         (!hosts.is_empty() && hosts.iter().all(is_missing))

@@ -48,7 +48,8 @@ impl TlsReloader {
     }
 
     /// Checks the files once. They must be the same in two passes, because they may be replaced one by one.
-    pub async fn run_pass(&mut self, peers: &dyn TlsPeers) {
+    /// `hosts` are the names under which clients reach this broker.
+    pub async fn run_pass(&mut self, peers: &dyn TlsPeers, hosts: &[String]) {
         // Blocking reads are acceptable here: the files are small and stay in the page cache.
         let (files, loaded) = ((self.tls.read_files)(), self.tls.loaded.load_full());
         let problem = match files {
@@ -62,7 +63,7 @@ impl TlsReloader {
             Ok(files) if files == loaded.files => {
                 self.check_loaded(&loaded, peers).await.map(TlsProblem::Untrusted)
             }
-            Ok(files) => self.load(files, &loaded, peers).await.err().map(TlsProblem::NotLoaded),
+            Ok(files) => self.load(files, &loaded, peers, hosts).await.err().map(TlsProblem::NotLoaded),
         };
         self.tls.certificate_log().prune_broker_capable(&self.tls.loaded.load().broker_roots);
         let previous = self.tls.problem.swap(problem.clone().map(Arc::new));
@@ -107,13 +108,19 @@ impl TlsReloader {
         files: TlsPemContents,
         loaded: &TlsCredentials,
         peers: &dyn TlsPeers,
+        hosts: &[String],
     ) -> Result<(), String> {
         let new = TlsCredentials::new(files).map_err(|error| error.to_string())?;
         let is_valid_now = |setting| loaded.date_problems().all(|(invalid, _)| invalid != setting);
         let date_problem =
             new.date_problems().find_map(|(setting, text)| is_valid_now(setting).then_some(text));
         let needs_trust = self.has_peers(peers) && loaded.trust_problem().is_none();
-        if let Some(problem) = date_problem.or_else(|| new.trust_problem().filter(|_| needs_trust)) {
+        // An expired certificate stops the brokers as well as the clients, so a missing host is then the lesser harm.
+        let needs_host = loaded.host_problem(hosts).is_none() && loaded.date_problems().next().is_none();
+        let problem = date_problem
+            .or_else(|| new.trust_problem().filter(|_| needs_trust))
+            .or_else(|| new.host_problem(hosts).filter(|_| needs_host));
+        if let Some(problem) = problem {
             self.tls.pending.store(None);
             return Err(problem);
         }

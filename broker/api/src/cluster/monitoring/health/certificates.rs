@@ -1,10 +1,6 @@
 //! Health check for the broker's TLS certificates.
 
-use std::collections::BTreeSet;
-use std::net::IpAddr;
-
 use diagnostics::{Code, ConditionScope, HealthCondition, HealthLevel};
-use engine::raft::{AdvertisedListeners, HTTP_LISTENER};
 use engine::runtime::{BrokerTlsContext, CertificateExpiry, TlsProblem};
 use serde_json::json;
 
@@ -35,7 +31,7 @@ pub fn check_certificate_expiry(expiry: CertificateExpiry, now_ms: i64) -> Optio
 pub(super) fn certificate_health(
     tls: &BrokerTlsContext,
     problem: Option<&TlsProblem>,
-    listeners: Option<&AdvertisedListeners>,
+    hosts: &[String],
     now_ms: i64,
 ) -> ComponentHealth {
     let expiry = tls.expiry();
@@ -50,21 +46,13 @@ pub(super) fn certificate_health(
             HealthCondition::new(Code::CertificateExpired, level, message).with_scope(ConditionScope::Warning)
         }))
         .report(problem.map(problem_condition))
-        .report(listeners.and_then(|listeners| missing_host_condition(tls, listeners)))
+        .report(missing_host_condition(tls, hosts))
 }
 
 /// Only a warning, because some clients do not verify host names. One valid host is enough, because a public CA cannot
-/// issue the name of an internal listener. HTTP is often behind a proxy with its own certificate, and an unused
-/// listener advertises a loopback address, so neither counts.
-fn missing_host_condition(
-    tls: &BrokerTlsContext,
-    listeners: &AdvertisedListeners,
-) -> Option<HealthCondition> {
-    let hosts: BTreeSet<&str> = (listeners.iter().filter(|(name, _)| *name != HTTP_LISTENER))
-        .filter_map(|(_, address)| Some(address.rsplit_once(':')?.0.trim_matches(['[', ']'])))
-        .filter(|host| !host.parse().is_ok_and(|address: IpAddr| address.is_loopback()))
-        .collect();
-    let reason = tls.host_problem(&Vec::from_iter(hosts))?;
+/// issue the name of an internal listener.
+fn missing_host_condition(tls: &BrokerTlsContext, hosts: &[String]) -> Option<HealthCondition> {
+    let reason = tls.host_problem(hosts)?;
     let message =
         "TLS clients reject the broker, because its certificate has none of the hosts that it advertises";
     Some(HealthCondition::warning(Code::CertificateHostMissing, message).with_error(&reason))

@@ -72,11 +72,10 @@ impl Api {
         ]);
         let timestamp_ms = parts.env.clock.now_ms();
         if let Some(tls) = &parts.tls {
-            let image = parts.metadata.image();
-            let listeners = image.broker(self.access.broker_id).map(|broker| &broker.listeners);
+            let hosts = self.certificate_hosts();
             components.insert(
                 "certificate",
-                certificates::certificate_health(tls, storage.tls_problem.as_ref(), listeners, timestamp_ms),
+                certificates::certificate_health(tls, storage.tls_problem.as_ref(), &hosts, timestamp_ms),
             );
         }
         if let Some(tiering) = &storage.tiering {
