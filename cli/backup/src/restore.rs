@@ -10,7 +10,7 @@ use wire::topic_name;
 
 use crate::cluster_clients::ClusterClients;
 use crate::crons;
-use crate::earlier_attempts::find_stages;
+use crate::earlier_attempts::{create_closed, find_stages};
 use crate::excluded_batches::ExcludedBatches;
 use crate::file_naming;
 use crate::manifest_format::TopicBackup;
@@ -103,42 +103,17 @@ pub async fn restore(
         notes.push(Vec::from_iter(target.drop_unavailable_tiering().await?));
         topics.push(TopicRestorer { store, options, progress, target, selected });
     }
-    let stages = find_stages(topics.iter_mut().map(|topic| &mut topic.target).collect()).await?;
+    let stages = find_stages(&Vec::from_iter(topics.iter().map(|topic| &topic.target))).await?;
     let topics = Vec::from_iter(topics.into_iter().zip(stages));
+    for ((topic, stage), notes) in topics.iter().zip(&mut notes) {
+        notes.extend(topic.target.skipped_note(*stage));
+    }
     let points: Vec<&TopicRestorePoint> = topics.iter().map(|(topic, _)| &topic.selected).collect();
     // Schemas come first, so that a conflict stops the restore before any record could be misread.
     let schema_note = restore_schemas(cluster, store, options, &points).await?;
     notes.iter_mut().take(1).for_each(|notes| notes.extend(schema_note.clone()));
     if !options.dry_run {
-        let unfinished = || topics.iter().filter(|(_, stage)| *stage != RestoreStage::Opened);
-        unfinished().for_each(|(topic, _)| progress.add_to_total(topic.selected.topic.records()));
-        // Read first: once the topics exist, the brokers may have no capacity left even for a dry run.
-        let mut defaults = Vec::with_capacity(topics.len());
-        for (topic, _) in &topics {
-            defaults.push(topic.target.defaults().await?);
-        }
-        for (topic, stage) in unfinished() {
-            topic.restore_records(*stage).await?;
-        }
-        let mut paused_queue_notes = BTreeSet::new();
-        for (topic, _) in topics.iter().filter(|(_, stage)| *stage != RestoreStage::Missing) {
-            paused_queue_notes.extend(topic.offset_restorer().describe_paused_queues().await?);
-        }
-        notes.iter_mut().take(1).for_each(|notes| notes.extend(paused_queue_notes.clone()));
-        // Restore queues after all topics exist, because a queue's dead-letter topic and log topic may be part
-        // of the same restore.
-        for ((topic, stage), notes) in topics.iter().zip(&mut notes) {
-            if *stage != RestoreStage::Opened {
-                notes.extend(topic.offset_restorer().restore().await?);
-            }
-            notes.extend(
-                crons::restore(&cluster.client, &topic.selected.topic.crons, &topic.target.name, *stage)
-                    .await?,
-            );
-        }
-        for (((topic, stage), notes), defaults) in topics.iter().zip(&mut notes).zip(&defaults) {
-            notes.extend(topic.target.finish(*stage, defaults).await?);
-        }
+        restore_topics(&topics, &mut notes).await?;
     }
     let restored = topics.into_iter().zip(notes).map(|((topic, _), notes)| {
         let TopicRestorePoint { time_ms, mut warnings, run, .. } = topic.selected;
@@ -159,6 +134,54 @@ pub async fn restore(
         }
     });
     Ok(restored.collect())
+}
+
+/// Copies the records of all topics, restores their consumers, and opens them. `notes` has one list per topic.
+async fn restore_topics(
+    topics: &[(TopicRestorer<'_>, RestoreStage)],
+    notes: &mut [Vec<String>],
+) -> Result<(), ApiError> {
+    let unfinished = || topics.iter().filter(|(_, stage)| *stage != RestoreStage::Opened);
+    unfinished().for_each(|(topic, _)| topic.progress.add_to_total(topic.selected.topic.records()));
+    // Read first: once the topics exist, the brokers may have no capacity left even for a dry run.
+    let mut defaults = Vec::with_capacity(topics.len());
+    for (topic, _) in topics {
+        defaults.push(topic.target.defaults().await?);
+    }
+    let targets = Vec::from_iter(topics.iter().map(|(topic, _)| &topic.target));
+    for (topic, stage) in unfinished() {
+        if *stage == RestoreStage::Missing {
+            create_closed(&targets, &topic.target).await?;
+        }
+        topic.restore_records().await?;
+    }
+    let mut queue_notes = BTreeSet::new();
+    for (topic, stage) in topics.iter().filter(|(_, stage)| *stage != RestoreStage::Missing) {
+        queue_notes.extend(topic.offset_restorer().describe_unfinished_queues(*stage).await?);
+    }
+    notes.iter_mut().take(1).for_each(|notes| notes.extend(queue_notes.clone()));
+    // Restore queues after all topics exist, because a queue's dead-letter topic and log topic may be part
+    // of the same restore.
+    for ((topic, stage), notes) in topics.iter().zip(&mut *notes) {
+        if *stage != RestoreStage::Opened {
+            // The saved offsets must not be applied to a topic that has replaced this one.
+            topic.target.describe_closed().await?;
+            notes.extend(topic.offset_restorer().restore().await?);
+        }
+        notes.extend(
+            crons::restore(
+                &topic.target.cluster.client,
+                &topic.selected.topic.crons,
+                &topic.target.name,
+                *stage,
+            )
+            .await?,
+        );
+    }
+    for (((topic, stage), notes), defaults) in topics.iter().zip(&mut *notes).zip(&defaults) {
+        notes.extend(topic.target.finish(*stage, defaults).await?);
+    }
+    Ok(())
 }
 
 /// Checks that `topics` topics can get the new name, if there is one.
@@ -222,12 +245,8 @@ struct TopicRestorer<'a> {
 }
 
 impl TopicRestorer<'_> {
-    /// Creates the topic, unless the restore is being resumed, and writes all records.
-    async fn restore_records(&self, stage: RestoreStage) -> Result<(), ApiError> {
+    async fn restore_records(&self) -> Result<(), ApiError> {
         let backup = &self.selected.topic;
-        if stage == RestoreStage::Missing {
-            self.target.create_closed().await?;
-        }
         let topic_dir = file_naming::topic_dir(&self.options.name, &backup.id);
         let producer =
             PartitionClient::new(self.target.cluster, &self.target.name, 0).init_producer().await?;

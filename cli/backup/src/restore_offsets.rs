@@ -15,6 +15,7 @@ use crate::group_positions::{options_to_proto, settings_to_proto, subscribes_to}
 use crate::manifest_format::{
     GroupBackup, PartitionBackup, QueueBackup, QueueProgressBackup, RunManifest, WebhookBackup,
 };
+use crate::target_topic::RestoreStage;
 
 /// Maximum number of settled records above the floor that one request reports.
 const MAX_SETTLED_PER_REQUEST: u64 = 100_000;
@@ -92,23 +93,33 @@ impl OffsetRestorer<'_> {
         Ok(notes)
     }
 
-    /// Returns notes on the queues that an earlier attempt may have created and left paused. They stay paused,
-    /// because an operator may have paused them instead.
-    pub(crate) async fn describe_paused_queues(&self) -> Result<Vec<String>, ApiError> {
+    /// Returns notes on the queues that an earlier attempt may have left paused, or failed to create for a topic that
+    /// it has opened. They are not changed, because an operator may have paused or deleted them instead.
+    pub(crate) async fn describe_unfinished_queues(
+        &self,
+        stage: RestoreStage,
+    ) -> Result<Vec<String>, ApiError> {
         let existing = self.existing_queues().await?;
-        let is_paused =
-            |name: &str| existing.iter().any(|queue| queue.name == name && !queue.paused.is_empty());
-        let describe = |QueueBackup { name, settings, paused, .. }: &QueueBackup| match &settings.push {
-            Some(push) => {
-                Some(format!("if an earlier attempt created it, {}", new_subscription_note(name, push)))
+        let describe = |QueueBackup { name, settings, paused, .. }: &QueueBackup| {
+            let Some(queue) = existing.iter().find(|queue| queue.name == *name) else {
+                return (stage == RestoreStage::Opened && subscribes_to(&settings.topics, self.source_topic)).then(|| {
+                    format!("queue {name} does not exist: an earlier attempt could not restore it, or it was deleted")
+                });
+            };
+            match &settings.push {
+                _ if queue.paused.is_empty() => None,
+                Some(push) => Some(format!(
+                    "an earlier attempt may have created {name}. If so, check its settings; {}",
+                    new_subscription_note(name, push)
+                )),
+                None if *paused => None,
+                None => Some(format!(
+                    "queue {name} is paused, possibly by an earlier attempt. Check its settings, then: \
+                     altair-cli group resume {name}"
+                )),
             }
-            None if *paused => None,
-            None => Some(format!(
-                "queue {name} is paused, possibly by an earlier attempt. Check its settings, then: \
-                 altair-cli group resume {name}"
-            )),
         };
-        Ok(self.run.queues.iter().filter(|queue| is_paused(&queue.name)).filter_map(describe).collect())
+        Ok(self.run.queues.iter().filter_map(describe).collect())
     }
 
     /// Returns the groups that had committed offsets in the topic, with those offsets.
@@ -167,7 +178,19 @@ impl OffsetRestorer<'_> {
         }
         // The group has active members, and only they may commit. A reset is allowed unless Kafka
         // members would overwrite it.
+        let request = pb::FetchOffsetsRequest {
+            group_id: group.name.clone(),
+            linearizable: true,
+            ..Default::default()
+        };
+        // If the offsets cannot be read, the reset decides.
+        let current = self.client.groups().fetch_offsets(request).await.unwrap_or_default().partitions;
+        let current = current.iter().filter(|committed| committed.topic == self.target_topic);
+        let current = BTreeSet::from_iter(current.map(|committed| (committed.partition, committed.offset)));
         for (partition, offset, _) in offsets {
+            if current.contains(&(partition, Some(offset))) {
+                continue;
+            }
             let scope = pb::ResetScope { topic: self.target_topic.to_owned(), partitions: vec![partition] };
             let request = pb::ResetOffsetsRequest {
                 group_id: group.name.clone(),

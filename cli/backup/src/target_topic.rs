@@ -22,8 +22,8 @@ use crate::tiering_settings;
 
 /// The topic setting that closes a topic to all clients except a restore.
 pub(crate) const RESTORING_SETTING: &str = "restoring";
-/// Precedes the part of a description that identifies a set of topics. See [`crate::earlier_attempts`].
-pub(crate) const SELECTION_SEPARATOR: &str = "; the last of ";
+/// Precedes the part of a description that identifies the other topics. See [`crate::earlier_attempts`].
+pub(crate) const CHECKSUM_SEPARATOR: &str = "; restore checksum ";
 /// How long to wait for the partitions of a new topic to elect leaders, in milliseconds.
 const LEADER_TIMEOUT_MS: u32 = 30_000;
 const RETRY_BACKOFF: Duration = Duration::from_millis(200);
@@ -73,8 +73,8 @@ impl TargetTopic<'_> {
 
     /// Fails with `TopicExists` unless an attempt of this restore has created the topic.
     pub(crate) fn check_resumable(&self, existing: &pb::TopicInfo) -> Result<(), ApiError> {
-        let description = restore_description(existing).map(without_selection);
-        if description == Some(without_selection(&self.restore_description))
+        let description = closed_topic_description(existing).map(without_checksum);
+        if description == Some(&self.restore_description)
             && existing.partitions.len() == self.source.partitions.len()
         {
             return Ok(());
@@ -84,8 +84,20 @@ impl TargetTopic<'_> {
             Some(description) => exists
                 .reason(format!("the topic is {description}"))
                 .hint("finish that restore with the same point in time, or delete the topic first"),
-            None => exists.hint("restore the topic under another name, or delete the existing topic first"),
+            None => exists.hint(
+                "restore the topic under another name, or delete the existing topic first. If you have already \
+                 restored it, select the other topics with --topic",
+            ),
         })
+    }
+
+    /// Describes the topic that this restore has created. Fails if someone has deleted, replaced or opened it.
+    pub(crate) async fn describe_closed(&self) -> Result<pb::TopicInfo, ApiError> {
+        let existing = self.describe().await?.ok_or_else(|| {
+            let message = format!("topic {:?} was deleted during the restore", self.name);
+            ApiError::new(ErrorCode::UnknownTopic, message).hint("repeat the restore")
+        })?;
+        self.check_resumable(&existing).map(|()| existing)
     }
 
     /// Checks with dry runs that the cluster accepts the topic, and the settings that the last step applies.
@@ -150,8 +162,8 @@ impl TargetTopic<'_> {
 
     /// Creates the topic with the settings that it has during the restore. The request waits for the leaders, so it
     /// is likely to be in progress when a broker fails.
-    pub(crate) async fn create_closed(&self) -> Result<(), ApiError> {
-        let mut result = self.request_closed_topic().await;
+    pub(crate) async fn create_closed(&self, description: &str) -> Result<(), ApiError> {
+        let mut result = self.request_closed_topic(description).await;
         if !result.as_ref().is_err_and(|error| error.retriable() && !error.definite()) {
             return result;
         }
@@ -162,14 +174,14 @@ impl TargetTopic<'_> {
             sleep(RETRY_BACKOFF).await;
             result = match self.describe().await {
                 Ok(Some(existing)) => return self.check_resumable(&existing),
-                Ok(None) => self.request_closed_topic().await,
+                Ok(None) => self.request_closed_topic(description).await,
                 Err(error) => Err(error),
             };
         }
         result
     }
 
-    async fn request_closed_topic(&self) -> Result<(), ApiError> {
+    async fn request_closed_topic(&self, description: &str) -> Result<(), ApiError> {
         let backup = &self.source;
         let none = |key: &str| (key.to_owned(), "none".to_owned());
         let temporary_config = |max_batch_bytes: usize| {
@@ -179,7 +191,7 @@ impl TargetTopic<'_> {
                 none("retention_bytes"),
                 (RESTORING_SETTING.to_owned(), "true".to_owned()),
                 ("max_batch_bytes".to_owned(), max_batch_bytes.to_string()),
-                ("description".to_owned(), self.restore_description.clone()),
+                ("description".to_owned(), description.to_owned()),
             ]);
             config
         };
@@ -192,6 +204,12 @@ impl TargetTopic<'_> {
         Ok(())
     }
 
+    /// Returns a note for the operator if the restore skips the topic.
+    pub(crate) fn skipped_note(&self, stage: RestoreStage) -> Option<String> {
+        (stage == RestoreStage::Opened)
+            .then(|| format!("topic {} was restored by an earlier attempt, and is unchanged", self.name))
+    }
+
     /// Applies the topic's saved settings and opens it to clients. Returns notes for the operator.
     pub(crate) async fn finish(
         &self,
@@ -199,13 +217,12 @@ impl TargetTopic<'_> {
         defaults: &BTreeMap<String, String>,
     ) -> Result<Vec<String>, ApiError> {
         let backup = &self.source;
-        let mut notes =
+        let notes =
             Vec::from_iter(self.exceeded_size_limit().map(|limit| removed_limit_note(&self.name, limit)));
         if stage == RestoreStage::Opened {
-            notes.push(format!("topic {} was restored by an earlier attempt, and is unchanged", self.name));
             return Ok(notes);
         }
-        let pb::TopicInfo { config: current, overridden, .. } = self.describe().await?.unwrap_or_default();
+        let pb::TopicInfo { config: current, overridden, .. } = self.describe_closed().await?;
         let (mut set, mut reset) = (BTreeMap::new(), vec![RESTORING_SETTING.to_owned()]);
         // Skip settings from a newer version that this cluster does not support.
         for (key, value) in backup.config.iter().filter(|(key, _)| current.contains_key(*key)) {
@@ -257,14 +274,14 @@ impl TargetTopic<'_> {
 }
 
 /// Returns the description of a topic, if the topic is being restored.
-pub(crate) fn restore_description(topic: &pb::TopicInfo) -> Option<&str> {
+pub(crate) fn closed_topic_description(topic: &pb::TopicInfo) -> Option<&str> {
     let is_restoring = topic.overridden.iter().any(|key| key == RESTORING_SETTING);
     is_restoring.then(|| topic.config.get("description").map(String::as_str).unwrap_or_default())
 }
 
 /// A restore may be resumed with other topics than it was started with.
-fn without_selection(description: &str) -> &str {
-    description.split_once(SELECTION_SEPARATOR).map_or(description, |(source, _)| source)
+fn without_checksum(description: &str) -> &str {
+    description.split_once(CHECKSUM_SEPARATOR).map_or(description, |(source, _)| source)
 }
 
 /// Explains how to apply a size limit that the restore has removed.

@@ -20,7 +20,7 @@ use self::partition_plan::PartitionPlan;
 use self::source_cluster::SourceCluster;
 use self::topic_selection::{SelectedTopic, select_topics};
 use crate::cluster_clients::ClusterClients;
-use crate::earlier_attempts::find_stages;
+use crate::earlier_attempts::{create_closed, find_stages};
 use crate::manifest_format::TopicBackup;
 use crate::partition_client::PartitionClient;
 use crate::progress_counters::CopyProgress;
@@ -58,13 +58,16 @@ pub async fn restore_tiered(
     for topic in selected {
         topics.push(plan_topic(cluster, source, topic).await?);
     }
-    let stages = find_stages(topics.iter_mut().map(|topic| &mut topic.target).collect()).await?;
+    let targets = Vec::from_iter(topics.iter().map(|topic| &topic.target));
+    let stages = find_stages(&targets).await?;
+    let skipped_notes = targets.iter().zip(&stages).filter_map(|(target, stage)| target.skipped_note(*stage));
+    skipped_notes.for_each(|note| source.notify(note));
     if !options.dry_run {
         let unfinished = || topics.iter().zip(&stages).filter(|(_, stage)| **stage != RestoreStage::Opened);
         unfinished().for_each(|(topic, _)| progress.add_to_total(topic.target.source.records()));
         for (TopicPlan { target, partitions, .. }, stage) in unfinished() {
             if *stage == RestoreStage::Missing {
-                target.create_closed().await?;
+                create_closed(&targets, target).await?;
             }
             let producer = PartitionClient::new(cluster, &target.name, 0).init_producer().await?;
             let copies = (0..).zip(partitions).map(|(index, plan)| {
