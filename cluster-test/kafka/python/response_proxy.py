@@ -1,11 +1,16 @@
 """A proxy in front of every broker that can drop or delay the responses to Produce requests."""
 
 import contextlib
+import math
 import socket
 import threading
 from collections.abc import Callable, Iterator
 
+from harness.wait import eventually
+
 PRODUCE_API_KEY = b"\0\0"
+# Keeps the proxy's ports below the ephemeral range, so that they stay free while it does not listen.
+PORT_OFFSET = 20_000
 
 
 def read_frames(connection: socket.socket) -> Iterator[bytes]:
@@ -36,8 +41,8 @@ class ResponseProxy:
         addresses = []
         for address in bootstrap.split(","):
             host, port = address.split(":")
-            listener = socket.create_server((host, 0))
-            ports = int(port), listener.getsockname()[1]
+            ports = int(port), int(port) + PORT_OFFSET
+            listener = socket.create_server((host, ports[1]))
             self.aliases.append([host.encode() + number.to_bytes(4, "big") for number in ports])
             addresses.append(f"{host}:{ports[1]}")
             start_thread(self._accept, listener, (host, ports[0]))
@@ -49,7 +54,17 @@ class ResponseProxy:
             try:
                 broker = socket.create_connection(address)
             except OSError:
+                # A client tries its next bootstrap server only if the connection is refused.
+                own_address = listener.getsockname()
+                listener.close()
                 client.close()
+                eventually(
+                    lambda: socket.create_connection(address).close(),
+                    timeout_secs=math.inf,
+                    backoff_secs=0.05,
+                    retry_on=(OSError,),
+                )
+                listener = socket.create_server(own_address)
                 continue
             produce_ids: set[bytes] = set()
             start_thread(self._forward_requests, client, broker, produce_ids)
