@@ -113,6 +113,7 @@ const NON_REQUEST_METHODS: &[&str] = &[
     "set_runner",
     "watch",
     "is_controller",
+    "certificate_hosts",
     "apply",
     "create_copy",
     "copy_users",
