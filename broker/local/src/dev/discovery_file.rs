@@ -51,13 +51,15 @@ mod tests {
         let file = dir.path().join("state/dev");
         let [first, second] = ["one", "other"].map(|name| dir.path().join(name));
         std::fs::create_dir(&first).unwrap();
-        let listener = UnixListener::bind(control_socket::path(&first)).unwrap();
+        let _listener = UnixListener::bind(control_socket::path(&first)).unwrap();
         let discovery = DiscoveryFile::create(Some(&file), &first, "a:1,b:2");
         assert_eq!(running_cluster_dir(&file), Some(first.clone()));
         drop(DiscoveryFile::create(Some(&file), &second, "c:3"));
         assert_eq!(running_cluster_dir(&file), Some(first.clone()));
         assert!(std::fs::read_to_string(&file).unwrap().ends_with("\na:1,b:2\n"));
-        drop(listener);
+        // Closing the listener is not enough, because a process that another test is spawning can briefly share it.
+        std::fs::remove_file(control_socket::path(&first)).unwrap();
+        std::fs::write(control_socket::path(&first), "").unwrap();
         assert_eq!(running_cluster_dir(&file), None);
         drop(discovery);
         assert!(!file.exists());
