@@ -256,6 +256,31 @@ scenario_lost_undelete() {
   expect_recovered 0 1099
 }
 
+# The survivor has missed an undelete, and returns with little free space.
+scenario_lost_undelete_on_low_disk() {
+  install_machines 3
+  mount -t tmpfs -o size=1g disk "$(data 1)"
+  start_cluster
+  cli topic create unwanted --partitions 1
+  eventually grep -rq r999 "$(data 1)/groups"
+  for name in orders unwanted; do ALTAIR_ADDR=127.0.1.1:7400 cli topic delete "$name" --yes; done
+  stop 1
+  cli topic undelete orders
+  produce 1000 1099
+  crash 2 3
+  ALTAIR_STORAGE__REJECT_FREE_PERCENT=50 start 1
+  recover_metadata
+  start 2 3
+  await_join 2 && await_join 3
+  cli topic undelete unwanted --as unused
+  cli topic delete unused --yes
+  eventually eval 'cli topic list --deleted >deleted && ! grep unused deleted'
+  grep orders deleted
+  eventually prints 'keeps 1 deleted topic' cli cluster health
+  cli topic undelete orders
+  expect_recovered 0 1099
+}
+
 # The second replacement is empty too, so only the metadata knows which offsets the first one has used.
 scenario_only_replica_lost_twice() {
   export ALTAIR_CLUSTER__REBALANCE=false

@@ -62,6 +62,7 @@ causes! {
     BrokerSlow: "broker-slow", Threatens, "A broker is much slower than its peers, and gives up its leaderships.";
     LinksSlow: "links-slow", Threatens, "The round trip between brokers is longer than Altair supports.";
     ListenerMissing: "listener-missing", Threatens, "A broker runs without a listener, because another process has its port.";
+    DeletedTopicsKept: "deleted-topics-kept", Threatens, "After a recovery, deleted topics take disk space that a broker needs.";
     QuarantineLarge: "quarantine-large", Threatens, "Quarantined data takes disk space that a broker needs.";
     ReplicaFailed: "replica-failed", Threatens, "A replica cannot be opened, or is corrupt.";
     RecordsRemoved: "records-removed", Stops, "Retention removed records that the group had not consumed.";

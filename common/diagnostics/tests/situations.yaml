@@ -881,6 +881,7 @@
 - { explain: cluster, expect: certificate-unusable, facts: { conditions: [{ kind: certificate-unusable, level: degraded, message: m }] } }
 - { explain: cluster, expect: certificate-host-missing, facts: { conditions: [{ kind: certificate-host-missing, level: degraded, message: m }] } }
 - { explain: cluster, expect: listener-missing, facts: { conditions: [{ kind: listener-missing, level: degraded, message: m }] } }
+- { explain: cluster, expect: deleted-topics-kept, facts: { conditions: [{ kind: deleted-topics-kept, level: degraded, message: m }] } }
 - { explain: cluster, expect: quarantine-large, facts: { conditions: [{ kind: quarantine-large, level: degraded, message: m }] } }
 - { explain: cluster, expect: disk-failing, facts: { conditions: [{ kind: disk-failing, level: degraded, message: m }] } }
 - { explain: cluster, expect: size-limit, facts: { conditions: [{ kind: size-limit, level: degraded, message: m }] } }

@@ -114,10 +114,7 @@ impl TopicLayer {
             let target_name = new_name.as_ref().unwrap_or(&name);
             if image.topic(target_name).is_some() {
                 let message = format!("another topic named {target_name:?} already exists");
-                return Err(ApiError::new(ErrorCode::TopicExists, message).hint(
-                    "choose a different name, or delete the existing topic first (the existing topic can \
-                     also be undeleted later)",
-                ));
+                return Err(ApiError::new(ErrorCode::TopicExists, message).hint("choose a different name"));
             }
             if dry_run {
                 return Ok(TopicDescription { name: target_name.clone(), ..topic });

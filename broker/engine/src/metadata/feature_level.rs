@@ -187,7 +187,8 @@ features! {
     CLUSTER_LIMITS = 15, "higher, configurable limits on consumer groups and transactional IDs";
 
     /// Adds [`Command::RecoverPartition`], [`Command::ReportOffsetGaps`], [`Command::BackdateDeletion`], three snapshot
-    /// sections and a marker file. [`Command::SkipIds`] also fences transactional producers, and postpones purges.
+    /// sections, a topic attribute and a marker file. [`Command::SkipIds`] also fences transactional producers, and
+    /// postpones purges.
     OFFSET_GAPS = 16,
         "the offsets that a recovery skips do not count as records, and an operator can choose their number",
         "a recovery aborts open transactions, and can continue from a volume that has returned";

@@ -336,7 +336,7 @@ impl Metadata {
     }
 
     /// Reports to the other brokers whether this one is low on disk space. If so, deleted topics with
-    /// replicas on it are purged immediately.
+    /// replicas on it are purged immediately, unless a recovery may have lost their undelete.
     pub fn report_low_disk(&self, is_low: bool) {
         self.core.update_identity(|identity| identity.low_on_disk = is_low);
     }

@@ -8,7 +8,7 @@ use super::mirror::TopicRole;
 use crate::offset_gaps::{MAX_GAP, NO_GAPS, OffsetGaps};
 
 /// A recovery of the metadata group skips this many IDs of each type, because the lost brokers may have assigned some.
-/// No cluster creates as many replicas, so a replica's ID also shows how many recoveries preceded it.
+/// No cluster creates as many replicas, so the ID of a replica or Raft group also shows how many recoveries preceded it.
 pub(crate) const SKIPPED_IDS: u64 = 1 << 32;
 
 impl MetadataImage {
@@ -46,6 +46,18 @@ impl MetadataImage {
     /// Returns true if the metadata group has been through an unclean recovery.
     pub fn is_recovered(&self) -> bool {
         self.predates_recovery(ReplicaId(0))
+    }
+
+    /// Returns true if the topic is deleted, and a recovery may have lost its undelete. Below level 16, the image shows
+    /// only whether the topic's creation preceded the recovery.
+    pub fn may_have_lost_undelete(&self, topic: &Topic) -> bool {
+        if self.feature_level >= feature_level::OFFSET_GAPS {
+            topic.attributes.may_have_lost_undelete
+        } else {
+            let recoveries = self.next_replica.0 / SKIPPED_IDS;
+            topic.deleted_ms.is_some()
+                && topic.partitions.iter().any(|partition| partition.group.0 / SKIPPED_IDS < recoveries)
+        }
     }
 
     /// Returns true if the metadata group was recovered after the replica's creation. The image may then have missed

@@ -19,7 +19,7 @@ use openraft::async_runtime::WatchReceiver;
 use raft_store::ReplicaHostBroker;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-use wire::ids::{BrokerId, RaftGroupId};
+use wire::ids::{BrokerId, RaftGroupId, TopicId};
 
 use super::command::Command;
 use super::feature_level;
@@ -83,6 +83,8 @@ struct ControllerState {
     leader_since: Instant,
     /// When this leader first observed each currently dead broker as dead.
     dead_since: BTreeMap<BrokerId, Instant>,
+    /// The deletions, with their times, that this leader found in its first current image. See [`Self::kept_topics`].
+    inherited_deletions: Option<BTreeSet<(TopicId, i64)>>,
     balancer: BalancerState,
     balancer_limiter: DutyCycleLimiter,
 }
@@ -94,6 +96,7 @@ impl ControllerState {
         Self {
             leader_since,
             dead_since: BTreeMap::new(),
+            inherited_deletions: None,
             balancer: BalancerState::default(),
             balancer_limiter,
         }
@@ -107,14 +110,18 @@ impl ControllerState {
             .unwrap_or_default()
     }
 
-    /// Returns the current time for the retention of deleted topics, or `None` while none may expire. Recovered metadata
-    /// may have missed an undelete. Below level 16, a recovery does not restart the retention, so each new controller
-    /// first waits for one retention period.
-    fn retention_time_ms(&self, core: &SharedMetadataContext, image: &MetadataImage) -> Option<i64> {
-        let must_wait = image.is_recovered()
-            && image.feature_level < feature_level::OFFSET_GAPS
-            && self.leader_since.elapsed() < core.config.delete_retention;
-        core.retention_time_ms().filter(|_| !must_wait)
+    /// Returns the deleted topics that must not be purged yet. Below level 16, a recovery neither marks the deleted topics
+    /// nor restarts their retention, so each new controller keeps those that it finds for one retention period.
+    fn kept_topics(&mut self, image: &MetadataImage, retention: Duration) -> BTreeSet<TopicId> {
+        if image.feature_level >= feature_level::OFFSET_GAPS || self.leader_since.elapsed() >= retention {
+            return BTreeSet::new();
+        }
+        let deletions: BTreeSet<(TopicId, i64)> = (image.topics.values())
+            .filter(|topic| image.may_have_lost_undelete(topic))
+            .filter_map(|topic| Some((topic.id, topic.deleted_ms?)))
+            .collect();
+        let inherited = self.inherited_deletions.get_or_insert_with(|| deletions.clone());
+        inherited.intersection(&deletions).map(|(id, _)| *id).collect()
     }
 
     /// Updates the set of dead brokers, keeping the time at which each was first observed as dead.
@@ -190,7 +197,7 @@ async fn reconcile_once(core: &SharedMetadataContext, state: &mut ControllerStat
     };
     let matched: BTreeMap<_, _> =
         status.matched.iter().filter_map(|(replica, index)| Some((*replica, (*index)?))).collect();
-    let delete_retention = core.config.delete_retention.as_millis();
+    let retention = core.config.delete_retention;
     let view = ObservedClusterState {
         image: &image,
         me: core.broker_id(),
@@ -209,8 +216,9 @@ async fn reconcile_once(core: &SharedMetadataContext, state: &mut ControllerStat
         long_dead,
         target_voters: target_voter_count(core.config.metadata_voters, &image),
         now_ms: core.now_ms(),
-        retention_time_ms: state.retention_time_ms(core, &image),
-        delete_retention_ms: i64::try_from(delete_retention).unwrap_or(i64::MAX),
+        retention_time_ms: core.retention_time_ms(),
+        kept_topics: if is_caught_up { state.kept_topics(&image, retention) } else { BTreeSet::new() },
+        delete_retention_ms: i64::try_from(retention.as_millis()).unwrap_or(i64::MAX),
     };
     let mut actions = if is_caught_up { reconcile(&view) } else { ControllerPlan::default() };
     let is_failure_detection_reliable = view.is_failure_detection_reliable;

@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use uuid::Uuid;
-use wire::ids::{BrokerId, ReplicaId};
+use wire::ids::{BrokerId, ReplicaId, TopicId};
 
 use crate::metadata::command::Command;
 use crate::metadata::feature_level;
@@ -63,6 +63,8 @@ pub(crate) struct ObservedClusterState<'a> {
     pub(crate) now_ms: i64,
     /// The time used to decide when deleted topics are purged, or `None` while none may expire.
     pub(crate) retention_time_ms: Option<i64>,
+    /// Deleted topics that are not purged, even if their retention has expired or their disk space is needed.
+    pub(crate) kept_topics: BTreeSet<TopicId>,
     pub(crate) delete_retention_ms: i64,
 }
 
@@ -199,13 +201,16 @@ fn rebuild_lost_replicas(view: &ObservedClusterState<'_>, commands: &mut Vec<Com
     }
 }
 
-/// Purges deleted topics whose retention has expired or whose disk space is needed, so that writes are never
-/// rejected because deleted topics fill the disk.
+/// Purges deleted topics whose retention has expired or whose disk space is needed. A topic whose undelete a recovery may
+/// have lost stays for its retention even if the space is needed.
 fn purge_deleted_topics(view: &ObservedClusterState<'_>, commands: &mut Vec<Command>) {
     let can_correct_time = view.image.feature_level >= feature_level::SECOND_RELEASE;
     for topic in view.image.topics.values() {
         let Some(deleted_ms) = topic.deleted_ms else { continue };
-        if is_on_low_disk_broker(view, topic) {
+        if view.kept_topics.contains(&topic.id) {
+            continue;
+        }
+        if is_on_low_disk_broker(view, topic) && !topic.attributes.may_have_lost_undelete {
             commands.push(Command::PurgeTopic { id: topic.id });
             continue;
         }
@@ -395,7 +400,7 @@ mod tests {
     use crate::metadata::job::{JobSpec, StartJob};
     use crate::metadata::state::MetadataState;
     use crate::metadata::state::tests::{MetadataFixture, new_topic, registration};
-    use wire::ids::{LeaderEpoch, RaftGroupId, TopicId};
+    use wire::ids::{LeaderEpoch, RaftGroupId};
 
     fn member(id: u32) -> MetadataGroupMember {
         MetadataGroupMember { replica: ReplicaId(u64::from(id) * 1000), broker: BrokerId(id) }
@@ -428,6 +433,7 @@ mod tests {
             target_voters: 3,
             now_ms: 1_000,
             retention_time_ms: Some(1_000),
+            kept_topics: BTreeSet::new(),
             delete_retention_ms: 100,
         }
     }

@@ -29,14 +29,15 @@ impl MetadataState {
         CommandReply::Done
     }
 
-    /// Restarts the retention of deleted topics, because an operator may have to repeat a lost undelete. The controller
-    /// replaces a deletion time in the future with the current one.
+    /// Restarts the retention of deleted topics, and keeps them even on a disk that is low on space, because an operator
+    /// may have to repeat a lost undelete. The controller replaces a deletion time in the future with the current one.
     pub(super) fn postpone_purges(&mut self) {
         const CENTURY_MS: i64 = 100 * 365 * 86_400_000;
         let deleted = self.image.topics.values().filter(|topic| topic.deleted_ms.is_some());
         for id in deleted.map(|topic| topic.id).collect::<Vec<_>>() {
             if let Ok(topic) = self.topic_mut(id) {
                 topic.deleted_ms = topic.deleted_ms.map(|time_ms| time_ms.saturating_add(CENTURY_MS));
+                Arc::make_mut(&mut topic.attributes).may_have_lost_undelete = true;
             }
         }
     }
@@ -242,7 +243,9 @@ mod tests {
                 cluster.apply_ok(Command::SkipIds { count: SKIPPED_IDS });
             }
             cluster.apply_ok(Command::RaiseLevel { level: feature_level::OFFSET_GAPS });
-            assert_eq!(cluster.state.image().topics[&id].deleted_ms > Some(5), is_recovered);
+            let topic = &cluster.state.image().topics[&id];
+            assert_eq!(topic.deleted_ms > Some(5), is_recovered);
+            assert_eq!(topic.attributes.may_have_lost_undelete, is_recovered);
         }
     }
 }

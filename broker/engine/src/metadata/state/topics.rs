@@ -213,6 +213,7 @@ impl MetadataState {
             Arc::make_mut(&mut topic.attributes).renames = topic.attributes.renames.wrapping_add(1);
         }
         topic.deleted_ms = None;
+        Arc::make_mut(&mut topic.attributes).may_have_lost_undelete = false;
         topic.name.clone_from(&name);
         self.register_topic_name(name, id);
         Ok(CommandReply::Done)

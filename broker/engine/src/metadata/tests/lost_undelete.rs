@@ -63,11 +63,41 @@ async fn controller_purges_nothing_before_it_has_applied_the_recovery() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn recovery_during_an_upgrade_postpones_the_purge_by_the_retention() {
-    let (level, retention) = (feature_level::OFFSET_GAPS - 1, Duration::from_secs(3));
-    let disk = disk_with_pending_recovery(level).await;
-    let started_at = Instant::now();
-    let broker = start_on(&disk, level, retention).await;
-    wait_until("the topic is purged", || broker.metadata.image().purged.contains_key(&TOPIC)).await;
-    assert!(started_at.elapsed() >= retention, "the topic was purged too early");
+async fn low_disk_purges_only_topics_that_were_deleted_after_the_recovery() {
+    for level in [feature_level::OFFSET_GAPS - 1, feature_level::NEWEST] {
+        let disk = disk_with_pending_recovery(level).await;
+        let broker = start_on(&disk, level, HOUR).await;
+        wait_until("the recovery is applied", || broker.metadata.image().is_recovered()).await;
+        broker.metadata.report_low_disk(true);
+        let delete_and_await_purge = async |id| {
+            let delete = Command::DeleteTopic { id, time_ms: broker.metadata.core.now_ms() };
+            broker.metadata.propose(delete, TEST_TIMEOUT).await.unwrap();
+            wait_until("the topic is purged", || broker.metadata.image().purged.contains_key(&id)).await;
+        };
+        broker.wait_joined().await;
+        broker.create_topic(3, "new", 1).await.unwrap();
+        // The first purge shows that the controller has run. The second topic predates the recovery.
+        for id in [3, 2] {
+            delete_and_await_purge(TopicId(Uuid::from_u128(id))).await;
+        }
+        let image = broker.metadata.image();
+        assert!(image.may_have_lost_undelete(image.topic_by_id(TOPIC).expect("the topic was purged")));
+
+        let undelete = Command::UndeleteTopic { id: TOPIC, time_ms: broker.metadata.core.now_ms() };
+        broker.metadata.propose(undelete, TEST_TIMEOUT).await.unwrap();
+        delete_and_await_purge(TOPIC).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn recovery_postpones_the_purge_by_the_retention_even_on_a_low_disk() {
+    let retention = Duration::from_secs(3);
+    for level in [feature_level::OFFSET_GAPS - 1, feature_level::NEWEST] {
+        let disk = disk_with_pending_recovery(level).await;
+        let started_at = Instant::now();
+        let broker = start_on(&disk, level, retention).await;
+        broker.metadata.report_low_disk(true);
+        wait_until("the topic is purged", || broker.metadata.image().purged.contains_key(&TOPIC)).await;
+        assert!(started_at.elapsed() >= retention, "the topic was purged too early at level {level}");
+    }
 }

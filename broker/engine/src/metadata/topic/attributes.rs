@@ -22,6 +22,8 @@ const MANUAL_PLACEMENT_TAG: u32 = 5;
 const RENAMES_TAG: u32 = 6;
 /// Tag of the topic field with the flag for a copy's epochs, a `bool`. If it is absent, the flag is not set.
 const TRANSLATED_COPY_TAG: u32 = 7;
+/// Tag of the topic field with the flag for a possibly lost undelete, a `bool`. If it is absent, the flag is not set.
+const LOST_UNDELETE_TAG: u32 = 8;
 
 /// A topic's labels and protection flag. They are stored as tagged fields because they were added after the
 /// topic format was released.
@@ -42,6 +44,8 @@ pub struct TopicAttributes {
     /// True for a mirrored or restored topic that has given Kafka clients only translated leader epochs beyond its copied
     /// records. The state machine sets it when it creates the topic, or when the mirror stops writing it.
     pub is_translated_copy: bool,
+    /// True for a deleted topic whose undelete a recovery may have lost. The state machine maintains it from level 16.
+    pub(crate) may_have_lost_undelete: bool,
     /// Fields written by a later version, preserved unchanged.
     unknown_fields: TaggedFields,
 }
@@ -82,6 +86,7 @@ impl TopicAttributes {
         let is_placed_manually = fields.take(MANUAL_PLACEMENT_TAG).unwrap_or_default();
         let renames = fields.take(RENAMES_TAG).unwrap_or_default();
         let is_translated_copy = fields.take(TRANSLATED_COPY_TAG).unwrap_or_default();
+        let may_have_lost_undelete = fields.take(LOST_UNDELETE_TAG).unwrap_or_default();
         Self {
             labels,
             protected,
@@ -90,6 +95,7 @@ impl TopicAttributes {
             is_placed_manually,
             renames,
             is_translated_copy,
+            may_have_lost_undelete,
             unknown_fields: fields,
         }
     }
@@ -117,6 +123,9 @@ impl TopicAttributes {
         }
         if self.is_translated_copy {
             fields = fields.with(TRANSLATED_COPY_TAG, &true)?;
+        }
+        if self.may_have_lost_undelete {
+            fields = fields.with(LOST_UNDELETE_TAG, &true)?;
         }
         if self.tiering_epoch > 0 {
             fields = fields.with(TIERING_EPOCH_TAG, &self.tiering_epoch)?;
@@ -146,6 +155,12 @@ impl TopicAttributes {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn flag_for_a_lost_undelete_round_trips() {
+        let attributes = TopicAttributes { may_have_lost_undelete: true, ..TopicAttributes::default() };
+        assert_eq!(TopicAttributes::from_fields(attributes.to_fields().unwrap()), attributes);
+    }
 
     #[test]
     fn attributes_round_trip_and_preserve_unknown_fields() {

@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use diagnostics::ConditionScope::{Cluster, Local, Peers};
-use diagnostics::format::format_size;
+use diagnostics::format::{format_size, pluralize};
 use diagnostics::{Code, HealthCondition};
 use disk::FreeSpaceReserve;
 use engine::metadata::image::MetadataImage;
@@ -415,6 +415,27 @@ fn large_quarantine(bytes: u64, space: disk::FilesystemSpace, reserve: u64) -> O
     })
 }
 
+/// Warns if this broker is low on disk space and has deleted topics that the controller may not purge yet.
+fn kept_deleted_topics(parts: &ApiDependencies) -> Option<HealthCondition> {
+    let (broker, image) = (parts.metadata.broker_id(), parts.metadata.image());
+    if !parts.metadata.low_disk_brokers().contains(&broker) {
+        return None;
+    }
+    let kept = image.topics.values().filter(|topic| {
+        image.may_have_lost_undelete(topic)
+            && topic.partitions.iter().any(|partition| partition.replica_on(broker).is_some())
+    });
+    let count = kept.count() as u64;
+    (count > 0).then(|| {
+        let message = format!(
+            "the disk is low on space, but keeps {} because a recovery may have lost an undelete; to purge a topic \
+             now, undelete it under an unused name and delete that",
+            pluralize(count, "deleted topic")
+        );
+        HealthCondition::warning(Code::DeletedTopicsKept, message).with_remedy("altair-cli topic list --deleted")
+    })
+}
+
 fn disk_health(parts: &ApiDependencies, sample: &StorageSample) -> ComponentHealth {
     let quarantined = &sample.quarantine_entries;
     let storage = &parts.config.storage;
@@ -437,5 +458,7 @@ fn disk_health(parts: &ApiDependencies, sample: &StorageSample) -> ComponentHeal
     };
     // The cluster status rates a full disk by the partitions that the broker still leads.
     let full = parts.partitions.rejection_reason();
-    component.report(full.map(|reason| HealthCondition::unhealthy(Code::DiskFull, reason).with_scope(Local)))
+    component
+        .report(full.map(|reason| HealthCondition::unhealthy(Code::DiskFull, reason).with_scope(Local)))
+        .report(kept_deleted_topics(parts))
 }
