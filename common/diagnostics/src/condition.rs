@@ -143,6 +143,12 @@ impl HealthCondition {
         self.with_remedy("altair-cli cluster confirm-ownership")
     }
 
+    /// Sets the remedy to the command that lists the deleted topics.
+    #[must_use]
+    pub fn with_deleted_topics_remedy(self) -> Self {
+        self.with_remedy("altair-cli topic list --deleted")
+    }
+
     /// Sets the remedy to the command that resets or describes the cron schedule `name`.
     #[must_use]
     pub fn with_cron_remedy(self, name: &str) -> Self {

@@ -432,7 +432,7 @@ fn kept_deleted_topics(parts: &ApiDependencies) -> Option<HealthCondition> {
              now, undelete it under an unused name and delete that",
             pluralize(count, "deleted topic")
         );
-        HealthCondition::warning(Code::DeletedTopicsKept, message).with_remedy("altair-cli topic list --deleted")
+        HealthCondition::warning(Code::DeletedTopicsKept, message).with_deleted_topics_remedy()
     })
 }
 
