@@ -15,14 +15,13 @@ import grpc
 from altair.v1.admin_pb2 import ExplainRequest
 from altair.v1.admin_pb2_grpc import AdminStub
 
-from harness.cluster import BROKERS, ROOT, Cluster
+from harness.cluster import BROKERS, Cluster
+from harness.oracle import JAVA_OPTIONS, ORACLE
 
 KAFKA_DIR = Path(os.environ["KAFKA_DIR"])
 KAFKA_ENVIRONMENT = {
     "KAFKA_LIBRARIES": str(KAFKA_DIR / "oracle/libraries"),
-    # Those of Kafka's own start scripts.
-    "JAVA_OPTIONS": "-Xms1G -Xmx1G -server -XX:+UseG1GC -XX:MaxGCPauseMillis=20 "
-    "-XX:InitiatingHeapOccupancyPercent=35 -XX:+ExplicitGCInvokesConcurrent -XX:MaxInlineLevel=15",
+    "JAVA_OPTIONS": JAVA_OPTIONS,
     "BROKER_PROPERTIES": """
         min.insync.replicas=2
         authorizer.class.name=
@@ -87,10 +86,7 @@ def read_stages(cluster: Cluster) -> dict[str, float]:
 def running_kafka() -> Iterator[System]:
     """Run Kafka, which does not fsync."""
     with tempfile.TemporaryDirectory() as directory:
-        oracle, environment = (
-            [str(ROOT / "cluster-test/kafka/oracle"), directory],
-            os.environ | KAFKA_ENVIRONMENT,
-        )
+        oracle, environment = [str(ORACLE), directory], os.environ | KAFKA_ENVIRONMENT
         try:
             subprocess.run([*oracle, "start"], env=environment, check=True)
             yield System("127.0.0.1:19092", [int(Path(directory, f"{n}.pid").read_text()) for n in BROKERS])
