@@ -11,9 +11,12 @@
 // and does not check the record counts.
 //
 // With -operation, which is for restarts and reassignments, the measurement lasts until standard input is closed.
+//
+// With -only, it performs one step and writes no records. Of those steps, only `read` prints the two lines.
 package main
 
 import (
+	"context"
 	"encoding/json"
 	"flag"
 	"fmt"
@@ -21,6 +24,7 @@ import (
 	"log"
 	"net"
 	"os"
+	"slices"
 	"strings"
 	"time"
 
@@ -43,6 +47,7 @@ var (
 	linger      = flag.Duration("linger", 0, "time to wait for a batch to fill")
 	warmup      = flag.Duration("warmup", time.Second, "time to write before the measurement")
 	duration    = flag.Duration("for", 5*time.Second, "time to measure")
+	total       = flag.Int("records", 0, "if positive, stop after this many records, including the warm-up; -for is then a timeout")
 	consumers   = flag.Int("consumers", 0, "consumers that each read every record; with any, latency is end to end")
 	replicas    = flag.Int("replicas", 3, "replication factor of a new topic")
 	compression = flag.String("compression", "none", "none, gzip, snappy, lz4 or zstd; with a codec, values are JSON text")
@@ -54,6 +59,7 @@ var (
 	cutoff      = flag.Duration("cutoff", 0, "if positive, the longest wait for outstanding records after the measurement")
 	operation   = flag.Bool("operation", false, "measure until standard input ends, at most -for, with the default metadata backoff")
 	retention   = flag.Bool("expect-deletion", false, "fail unless retention deletes records during the load")
+	only        = flag.String("only", "", "create or delete the topic, or read it once; -for is then a timeout")
 )
 
 var codecs = map[string]kgo.CompressionCodec{
@@ -70,6 +76,8 @@ type report struct {
 	P99          float64 `json:"p99_ms"`
 	Max          float64 `json:"max_ms"`
 	DrainedBytes int64   `json:"drained_bytes"`
+	// BatchBytes is the mean size of the acknowledged batches before compression, including the warm-up.
+	BatchBytes int64 `json:"batch_bytes"`
 	// Incomplete counts the records that were outstanding at the cutoff. If any were, the latencies are lower bounds.
 	Incomplete int `json:"incomplete"`
 }
@@ -80,7 +88,7 @@ func parseFlags() {
 	switch {
 	case *brokers == "":
 		log.Fatal("-brokers is required")
-	case min(*producers, *batch, *replicas) < 1 || min(*rate, *consumers, *inFlight, *transaction) < 0:
+	case min(*producers, *batch, *replicas) < 1 || min(*rate, *consumers, *inFlight, *transaction, *total) < 0:
 		log.Fatal("-producers, -batch and -replicas must be positive, and other counts must not be negative")
 	case *size < timestampBytes || *size > maxValueBytes:
 		log.Fatalf("-size must be from %d to %d", timestampBytes, maxValueBytes)
@@ -92,6 +100,10 @@ func parseFlags() {
 		log.Fatal("-in-flight cannot be combined with -batch")
 	case *transaction > 0 && (max(*rate, *consumers, *inFlight) > 0 || *batch > 1):
 		log.Fatal("-transaction cannot be combined with -rate, -consumers, -in-flight or -batch")
+	case *total > 0 && (*transaction > 0 || *cutoff > 0 || *operation || *backlog != "" || *total%*batch != 0):
+		log.Fatal("-records must be a multiple of -batch, and cannot be combined with -transaction, -cutoff, -operation or -drain")
+	case !slices.Contains([]string{"", "create", "delete", "read"}, *only):
+		log.Fatal("-only must be create, delete or read")
 	}
 }
 
@@ -101,8 +113,20 @@ func main() {
 		log.Fatal("the load did not finish in time; a broker may be down, or the disk may be full")
 	})
 	admin := kadm.NewClient(connect())
+	switch *only {
+	case "delete":
+		_, err := admin.DeleteTopic(context.Background(), *topic)
+		check("deleting the topic", err)
+		return
+	case "read":
+		printReport(measureRead(listOffsets(admin, *topic)))
+		return
+	}
 	createTopic(admin)
 	before := listOffsets(admin, *topic)
+	if *only == "create" {
+		return
+	}
 	if *replay > 0 {
 		printReport(measureReplay(admin, sum(before.end)))
 		return
@@ -124,6 +148,8 @@ func main() {
 		_, err := io.Copy(io.Discard, os.Stdin)
 		check("reading standard input", err)
 		load.stopAt.Store(new(time.Now()))
+	case *total > 0:
+		// The senders stop by themselves.
 	case *backlog == "":
 		time.Sleep(*duration)
 	default:
@@ -132,6 +158,9 @@ func main() {
 	}
 	result := load.finish()
 	result.DrainedBytes = drainedBytes
+	if *total > 0 {
+		expectCount("sent", load.sent.Load(), int64(*total))
+	}
 	printReport(result)
 
 	after := listOffsets(admin, *topic)

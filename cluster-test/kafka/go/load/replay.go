@@ -11,6 +11,14 @@ import (
 
 const minReplayPasses = 3
 
+// measureRead reads the topic once, so the caller decides what the brokers have cached.
+func measureRead(offsets offsetRange) report {
+	fmt.Println("measuring")
+	started := time.Now()
+	bytes := drain(offsets)
+	return report{Records: sum(offsets.end) - sum(offsets.start), Seconds: time.Since(started).Seconds(), DrainedBytes: bytes}
+}
+
 // measureReplay fills the topic, which has `stored` records, and reads it repeatedly.
 func measureReplay(admin *kadm.Client, stored int64) (result report) {
 	producer, values := newProducer(0), newValuePool()

@@ -15,6 +15,16 @@ import (
 
 const maxBufferedRecords = 20_000
 
+// batchCounter is a client hook that counts the acknowledged batches and their bytes.
+type batchCounter struct{ count, bytes atomic.Int64 }
+
+var producedBatches batchCounter
+
+func (c *batchCounter) OnProduceBatchWritten(_ kgo.BrokerMetadata, _ string, _ int32, metrics kgo.ProduceBatchMetrics) {
+	c.bytes.Add(int64(metrics.UncompressedBytes))
+	c.count.Add(1)
+}
+
 // workload runs the producers and the consumers of their records.
 type workload struct {
 	measureFrom time.Time
@@ -62,7 +72,8 @@ func startWorkload(endOffsets kadm.ListedOffsets) *workload {
 
 func newProducer(index int) *kgo.Client {
 	options := []kgo.Opt{kgo.ProducerLinger(*linger), kgo.ProducerBatchCompression(codecs[*compression]),
-		kgo.ProducerBatchMaxBytes(int32(*batchBytes)), kgo.MaxBufferedRecords(maxBufferedRecords)}
+		kgo.ProducerBatchMaxBytes(int32(*batchBytes)), kgo.MaxBufferedRecords(maxBufferedRecords),
+		kgo.WithHooks(&producedBatches)}
 	if *transaction > 0 {
 		options = append(options, kgo.TransactionalID(fmt.Sprint(*topic, "-", index)))
 	}
@@ -88,7 +99,7 @@ func (w *workload) send(client *kgo.Client, index int) {
 			w.complete(record)
 		}
 	}
-	for number := index; ; number += *producers {
+	for number := index; *total == 0 || number*(*batch) < *total; number += *producers {
 		if *inFlight > 0 {
 			window <- struct{}{}
 		}
@@ -196,5 +207,6 @@ func (w *workload) summarize(records int64, seconds float64) report {
 	percentileMs := func(percent int) float64 {
 		return w.latencies[(len(w.latencies)-1)*percent/100].Seconds() * 1000
 	}
-	return report{Records: records, Seconds: seconds, P50: percentileMs(50), P99: percentileMs(99), Max: percentileMs(100)}
+	return report{Records: records, Seconds: seconds, P50: percentileMs(50), P99: percentileMs(99), Max: percentileMs(100),
+		BatchBytes: producedBatches.bytes.Load() / max(producedBatches.count.Load(), 1)}
 }
