@@ -181,6 +181,18 @@ run_limit_cases() {
   python cluster-test/limits/run_cases.py "$target/limits" "$bin" "$target"/kafka/java/4/libraries/kafka-clients-*.jar "$@"
 }
 
+define volumes quick,full 'Bytes written, read requests and freed space on a loop device, as root [--help]'
+check_volumes() {
+  [ "$(id -u)" = 0 ] || skip "mounting a loop device needs root"
+  require go ip losetup mkfs.ext4 setpriv
+  require_namespaces
+  losetup --find >/dev/null || skip "no loop device is available"
+  use_binaries
+  install_clients go_fleet
+  if is_full; then set -- --topic-mib 1024 "$@"; fi
+  ALTAIR_BIN=$bin KAFKA_DIR=$target/kafka python cluster-test/volume-benchmark/check.py "$@"
+}
+
 define soak quick,full 'Brokers with 512 MiB under churn; full: their resource use levels off [SECONDS]'
 check_soak() {
   local memory_limit=$((512 << 20)) parent
