@@ -9,8 +9,10 @@
 mod common;
 mod corruption;
 mod crash;
+mod erasure;
 mod missing_data;
 mod openraft_suite;
+mod relocation;
 mod resource_exhaustion;
 #[path = "common/sim.rs"]
 mod sim;

@@ -157,10 +157,13 @@ section! {
         /// several times this amount of memory.
         pub key_index_cache_bytes: u64 as ByteSizeSetting [AllowedRange::Between(KIB, GIB)] = 16 * MIB;
         /// Batches of at least this size are written to disk only once: on a busy partition, the segment
-        /// refers to the batch in the write-ahead log instead of storing a second copy. Smaller batches are
-        /// written to both the write-ahead log and the segment. With a value above 11MiB, all batches are
-        /// written twice.
-        pub write_once_bytes: u64 as ByteSizeSetting [AllowedRange::Any] = 4 * KIB;
+        /// refers to the batch in the write-ahead log instead of storing a second copy. Reading such a batch takes
+        /// a disk request of its own. Smaller batches are also written to the segment, and stored segments
+        /// that refer to mostly smaller ones are converted. With a value above 11MiB, all batches are written twice.
+        pub write_once_bytes: u64 as ByteSizeSetting [AllowedRange::Any] = 128 * KIB;
+        /// Time within which a running broker [erases](topics.md#erase-data-from-disks) the bytes of a removed
+        /// record from its data directory. Each third of this time, the broker replaces its write-ahead log files.
+        pub max_erasure_delay_ms: u64 as MillisSetting [AllowedRange::AtLeast(10 * SECOND)] = DAY;
         /// Free disk space below which produce requests are rejected. The smaller of this value and
         /// `storage.reject_free_percent` applies.
         pub reject_free_bytes: u64 as ByteSizeSetting [AllowedRange::Any] = GIB;

@@ -432,12 +432,13 @@ fn guides_describe_every_setting() {
 /// Returns the released feature level that added a setting, if any.
 fn released_level(command: &str, field: &str) -> Option<u32> {
     match field {
-        "rate" if command != "sub" => None,
+        "rate" if command != "sub" => Some(16),
         "dead_letter_topic" | "headers" | "batch" | "rate" | "timeout_ms" | "lease_ms" | "max_attempts"
         | "backoff_initial_ms" | "backoff_max_ms" | "ttl_ms" | "filter" => Some(10),
         "max_in_flight" | "connect_timeout_ms" | "probe_every_ms" => Some(11),
         "discard" => Some(12),
         "decode" => Some(13),
+        "log_topic" => Some(16),
         _ => None,
     }
 }
@@ -445,7 +446,7 @@ fn released_level(command: &str, field: &str) -> Option<u32> {
 /// An older broker would drop a setting that it does not know.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_setting_is_rejected_below_its_feature_level() {
-    for level in [10, engine::metadata::feature_level::NEWEST - 1] {
+    for level in [10, 15, engine::metadata::feature_level::NEWEST - 1] {
         let data = tempfile::tempdir().unwrap();
         let mut command = serve_command(data.path());
         command.env("ALTAIR_FEATURE_LEVEL", level.to_string()).args(["--set", "push.allow=127.0.0.1"]);

@@ -59,7 +59,8 @@ impl WalShared {
         let groups = self.lock_groups();
         for mark in marks {
             if let Some(group) = groups.get(&mark.group).filter(|group| group.replica == mark.replica) {
-                group.lock().flush_mark = Some(mark);
+                let mut state = group.lock();
+                (state.flush_mark, state.has_new_flush_mark) = (Some(mark), true);
             }
         }
     }

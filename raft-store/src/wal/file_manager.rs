@@ -21,6 +21,9 @@ pub(crate) const MIN_SPARE_FILES: usize = 2;
 /// WAL does need zeroed files: without them a small fsync takes twice as long until files are recycled, which
 /// may take hours.
 const FAST_FILL_THRESHOLD: Duration = Duration::from_secs(3);
+/// The same holds if a file was filled by writes of this size on average, however slowly. Segments link to such files, so
+/// they are not recycled, and zeroing each would write every record twice.
+const LARGE_WRITE_BYTES: u64 = 64 << 10;
 
 /// A WAL file that contains frames that may still be needed.
 #[derive(Debug, Clone)]
@@ -28,12 +31,14 @@ pub(crate) struct LiveFile {
     pub(crate) first_lsn: u64,
     /// Number of bytes written, including the file header.
     pub(crate) bytes: u64,
+    /// Number of writes by this process.
+    writes: u64,
     reader: Option<Arc<dyn DiskFile>>,
 }
 
 impl LiveFile {
     pub(crate) fn new(first_lsn: u64, bytes: u64) -> Self {
-        Self { first_lsn, bytes, reader: None }
+        Self { first_lsn, bytes, writes: 0, reader: None }
     }
 }
 
@@ -45,6 +50,10 @@ struct FileTable {
     spare: BTreeSet<u64>,
     /// The spare files that were preallocated instead of zeroed.
     unzeroed: BTreeSet<u64>,
+    /// The spare files that this process has created, which hold no old entries.
+    never_written: BTreeSet<u64>,
+    /// Files with lower sequence numbers are not recycled.
+    first_recyclable: u64,
     next_number: u64,
     creating: usize,
     /// Whether the last attempt to create a file ran out of disk space or file descriptors.
@@ -53,9 +62,18 @@ struct FileTable {
     stalled: bool,
     /// Whether the disk is low on space. If so, only the minimum number of spare files is kept.
     low_space: bool,
-    /// When the newest file was started. `filled_fast` records whether the file before it filled up quickly.
+    /// When the newest file was started.
     newest_started_at: Option<Instant>,
-    filled_fast: bool,
+    /// Whether the file before it filled up quickly or with large writes.
+    skips_zeroing: bool,
+}
+
+impl FileTable {
+    fn reserve_number(&mut self) -> u64 {
+        self.creating += 1;
+        self.next_number += 1;
+        self.next_number - 1
+    }
 }
 
 /// The set of files that belong to one WAL.
@@ -155,6 +173,7 @@ impl WalFiles {
         assert!(file.is_some(), "the file being written must be live");
         if let Some(file) = file {
             file.bytes += bytes;
+            file.writes += 1;
         }
     }
 
@@ -212,9 +231,12 @@ impl WalFiles {
     /// Takes a spare file from the pool, or allocates the number of a new file if the pool is empty.
     pub(crate) fn take_next_file(&self, now: Instant) -> NextWalFileSource {
         let mut table = self.lock();
-        table.filled_fast = table.newest_started_at.is_some_and(|newest_started_at| {
+        let filled_fast = table.newest_started_at.is_some_and(|newest_started_at| {
             now.saturating_duration_since(newest_started_at) < FAST_FILL_THRESHOLD
         });
+        let previous = table.live.values().next_back().filter(|file| file.writes > 0);
+        table.skips_zeroing =
+            filled_fast || previous.is_some_and(|file| file.bytes / file.writes >= LARGE_WRITE_BYTES);
         table.newest_started_at = Some(now);
         match table.spare.pop_first() {
             Some(number) if table.unzeroed.contains(&number) => NextWalFileSource::Preallocated(number),
@@ -266,6 +288,39 @@ impl WalFiles {
         }
     }
 
+    /// Makes released files be removed until [`WalFiles::recycle_from`] is called. Fails if there is no space for the files
+    /// that replace them.
+    pub(crate) fn stop_recycling(&self) -> Result<(), DiskError> {
+        self.check_free_space(MIN_SPARE_FILES as u64 + 1)?;
+        self.recycle_from(u64::MAX);
+        Ok(())
+    }
+
+    /// Lets the files from this sequence number on be recycled.
+    pub(crate) fn recycle_from(&self, seq: u64) {
+        self.lock().first_recyclable = seq;
+    }
+
+    /// Removes the spare files that may hold old entries. A new one is created first, so that the writer finds one.
+    pub(crate) fn replace_recycled_spares(&self) -> Result<(), DiskError> {
+        let new_number = {
+            let mut table = self.lock();
+            table.spare.is_disjoint(&table.never_written).then(|| table.reserve_number())
+        };
+        new_number.map_or(Ok(()), |number| self.create_spare(number))?;
+        loop {
+            let recycled = {
+                let FileTable { spare, never_written, .. } = &mut *self.lock();
+                spare.extract_if(.., |number| !never_written.contains(number)).next()
+            };
+            let Some(number) = recycled else { return Ok(()) };
+            match self.disk.remove(&data_dir_layout::recycle_file(&self.root, number)) {
+                Ok(()) | Err(DiskError::NotFound { .. }) => {}
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
     /// Returns the sequence number of the newest live file.
     pub(crate) fn newest(&self) -> u64 {
         self.lock().live.keys().next_back().copied().unwrap_or(0)
@@ -274,33 +329,30 @@ impl WalFiles {
     /// Reserves a number for a new spare file, or returns `None` if there are enough spare files.
     pub(crate) fn reserve_spare_number(&self) -> Option<u64> {
         let mut table = self.lock();
-        if table.spare.len() + table.creating >= MIN_SPARE_FILES {
-            return None;
-        }
-        table.creating += 1;
-        table.next_number += 1;
-        Some(table.next_number - 1)
+        (table.spare.len() + table.creating < MIN_SPARE_FILES).then(|| table.reserve_number())
     }
 
     /// Creates the spare file whose number [`WalFiles::reserve_spare_number`] returned. The file is zeroed
-    /// and synced, so that later writes need no filesystem journal updates. If files are filling up too
-    /// quickly for that, its space is only preallocated.
+    /// and synced, so that later writes need no filesystem journal updates. If writes are too
+    /// fast or too large to gain from that, its space is only preallocated.
     pub(crate) fn create_spare(&self, number: u64) -> Result<(), DiskError> {
         let path = data_dir_layout::recycle_file(&self.root, number);
-        let (filled_fast, creating) = {
+        let (skips_zeroing, creating) = {
             let table = self.lock();
-            (table.filled_fast, table.creating as u64)
+            (table.skips_zeroing, table.creating as u64)
         };
-        let result = self.check_free_space(creating).and_then(|()| self.allocate_file(&path, filled_fast));
+        let result = self.check_free_space(creating).and_then(|()| self.allocate_file(&path, skips_zeroing));
         let mut table = self.lock();
         assert!(table.creating > 0, "a spare file number must be reserved before the file is created");
         table.creating -= 1;
         table.creation_blocked = result.as_ref().is_err_and(DiskError::is_resource_exhausted);
         if result.is_ok() {
-            let FileTable { spare, unzeroed, .. } = &mut *table;
+            let FileTable { spare, unzeroed, never_written, .. } = &mut *table;
             spare.insert(number);
             unzeroed.retain(|number| spare.contains(number));
-            unzeroed.extend(filled_fast.then_some(number));
+            unzeroed.extend(skips_zeroing.then_some(number));
+            never_written.retain(|number| spare.contains(number));
+            never_written.insert(number);
         } else {
             drop(table);
             // A partially created file is useless and occupies space that other writers may need.
@@ -319,9 +371,9 @@ impl WalFiles {
         }
     }
 
-    fn allocate_file(&self, path: &Path, filled_fast: bool) -> Result<(), DiskError> {
+    fn allocate_file(&self, path: &Path, skips_zeroing: bool) -> Result<(), DiskError> {
         let (file, _) = open_file(self.disk.as_ref(), path, self.direct)?;
-        match filled_fast {
+        match skips_zeroing {
             true => file.preallocate(self.file_bytes)?,
             false => file.zero_range(0, self.file_bytes)?,
         }
@@ -373,7 +425,7 @@ impl WalFiles {
         let number = {
             let mut table = self.lock();
             let limit = if table.low_space { MIN_SPARE_FILES } else { self.max_spare_files };
-            let recycle = is_reusable && table.spare.len() < limit;
+            let recycle = is_reusable && table.spare.len() < limit && seq >= table.first_recyclable;
             recycle.then(|| {
                 table.next_number += 1;
                 table.next_number - 1

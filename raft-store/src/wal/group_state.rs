@@ -67,6 +67,8 @@ pub(crate) struct WalGroupState {
     pub(crate) vote: Option<Vote>,
     pub(crate) committed: Option<LogPosition>,
     pub(crate) flush_mark: Option<ReplicaFlushPosition>,
+    /// Whether no checkpoint has recorded `flush_mark` yet. Raft purges the flushed entries after that checkpoint.
+    pub(crate) has_new_flush_mark: bool,
     /// The LSN of the group's `GroupCreate` frame, or 0 until that frame is written.
     pub(crate) created_lsn: u64,
     pub(crate) deleted: bool,
@@ -207,6 +209,11 @@ impl WalGroupState {
             return files.by_ref().min();
         }
         self.slots.front().and_then(|slot| slot.location).map(|location| location.file)
+    }
+
+    /// Returns the index of the first entry in the log that the flush mark does not cover.
+    pub(crate) fn first_unflushed_index(&self) -> u64 {
+        self.flush_mark.map_or(0, |mark| mark.applied.index + 1).max(self.first_index)
     }
 
     /// Returns the total size of all entries, including the per-entry overhead.

@@ -23,6 +23,7 @@ mod cpu_pressure;
 mod end_marker;
 mod entry_reader;
 mod entry_relocation;
+mod erasure;
 pub(crate) mod error;
 pub(crate) mod file_format;
 mod file_manager;
@@ -356,27 +357,22 @@ impl Wal {
         self.shared.config.fsync
     }
 
-    /// Returns the size of each WAL file in bytes.
-    #[must_use]
-    pub fn file_bytes(&self) -> u64 {
-        self.shared.config.file_bytes
-    }
-
     /// Returns the sequence number of the oldest WAL file that is still in use or about to be released.
     #[must_use]
     pub fn oldest_existing_file(&self) -> u64 {
         self.shared.files.oldest_existing().unwrap_or(0)
     }
 
-    /// Returns the groups whose oldest entry is at least `relocate_after_files / 2` files behind the newest
-    /// file.
+    /// Returns the groups whose oldest unflushed entry is at least `relocate_after_files / 2` files behind the newest
+    /// file. Flushing a group that only keeps flushed entries for a follower would release nothing.
     #[must_use]
     pub fn groups_pinning_old_files(&self) -> BTreeSet<u64> {
         let newest = self.shared.files.newest();
         let min_files_behind = (self.shared.config.relocate_after_files / 2).max(1);
         let pins_old_file = |group: &&Arc<WalGroup>| {
-            let oldest = group.lock().oldest_file();
-            oldest.is_some_and(|file| newest.saturating_sub(file) >= min_files_behind)
+            let state = group.lock();
+            let oldest = state.slot(state.first_unflushed_index()).and_then(|slot| slot.location);
+            oldest.is_some_and(|location| newest.saturating_sub(location.file) >= min_files_behind)
         };
         self.shared.lock_groups().values().filter(pins_old_file).map(|group| group.group).collect()
     }

@@ -76,9 +76,7 @@ impl Wal {
         let repair = move || {
             Ok([shared.repair_checkpoints(&checkpoints)?, shared.files.remove_damaged_spares()?].concat())
         };
-        let mut repaired = self.shared.io.run(repair).await.map_err(|error: DiskError| {
-            if error.is_failed_sync() { self.shared.fail(&error) } else { error.into() }
-        })?;
+        let mut repaired = self.shared.io.run(repair).await.map_err(|error| self.to_wal_error(error))?;
         drop(retained);
         self.shared.replenish_spare_files();
         if self.is_end_marker_damaged().await? {
@@ -92,7 +90,7 @@ impl Wal {
         Ok(repaired)
     }
 
-    async fn roll(&self) -> Result<(), WalError> {
+    pub(super) async fn roll(&self) -> Result<(), WalError> {
         self.shared.roll_requested.store(true, Ordering::Relaxed);
         self.wait_durable().await
     }

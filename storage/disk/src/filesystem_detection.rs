@@ -22,17 +22,19 @@ pub(crate) fn warning_for_type(magic: u64) -> Option<&'static str> {
     }
 }
 
-/// Returns true if `dir` supports hard links. Probes with a temporary file.
+/// Returns true if `dir` supports both hard links and [holes](crate::DiskFile::punch_hole). Probes with a temporary file.
 ///
 /// # Errors
 /// Returns the disk error if the temporary file cannot be created or removed.
-pub fn supports_hard_links(disk: &dyn Disk, dir: &Path) -> Result<bool> {
+pub fn supports_links_and_holes(disk: &dyn Disk, dir: &Path) -> Result<bool> {
     let (file, link) = (dir.join("links.tmp"), dir.join("links-2.tmp"));
     // A process that was killed during this probe may have left the link behind.
     drop(disk.remove(&link));
-    disk.open(&file, OpenOptions { create: true, write: true, ..OpenOptions::default() })?;
+    let probe = disk.open(&file, OpenOptions { create: true, write: true, ..OpenOptions::default() })?;
+    let punched = probe.punch_hole(0, crate::DIRECT_ALIGN as u64);
+    drop(probe);
     let linked = disk.hard_link(&file, &link).is_ok() && disk.link_count(&file).is_ok_and(|count| count == 2);
     drop(disk.remove(&link));
     disk.remove(&file)?;
-    Ok(linked)
+    Ok(linked && punched.err().is_none_or(|error| error.is_resource_exhausted()))
 }

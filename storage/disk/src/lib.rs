@@ -31,7 +31,7 @@ pub use blocking_call::{BlockingCallWrapper, locked_for_io, wrap_blocking_calls}
 pub use blocking_io::{BlockingExecutor, BlockingIoRunner};
 pub use cache_eviction::evict_from_cache;
 pub use durable_dir::create_dir_durably;
-pub use filesystem_detection::supports_hard_links;
+pub use filesystem_detection::supports_links_and_holes;
 pub use free_space_reserve::FreeSpaceReserve;
 pub use kernel_clock::{KernelClockSyncStatus, kernel_clock};
 pub use locked::locked;
@@ -55,6 +55,8 @@ pub struct OpenOptions {
     /// fails with [`DiskError::TooManyOpenFiles`] when few file descriptors are left, so that connections and
     /// short-lived files can still get one.
     pub long_lived: bool,
+    /// Read only the requested bytes from the device, because the following ones belong to other readers.
+    pub without_read_ahead: bool,
 }
 
 /// Alignment in bytes of buffers, offsets and lengths of direct I/O.
@@ -353,6 +355,13 @@ pub trait DiskFile: Send + Sync + std::fmt::Debug {
     /// # Errors
     /// Same as [`DiskFile::write_at`].
     fn zero_range(&self, offset: u64, len: u64) -> Result<()>;
+    /// Makes a range read as zeros, and frees the blocks that lie entirely within it. The length of the file
+    /// does not change. An encrypted file keeps up to 15 bytes at each end, which share a cipher block with
+    /// bytes outside the range.
+    ///
+    /// # Errors
+    /// [`DiskError::Io`] if the filesystem does not support holes, otherwise like [`DiskFile::write_at`].
+    fn punch_hole(&self, offset: u64, len: u64) -> Result<()>;
     /// Extends the file to at least `len` bytes and allocates the space. This is fast because no data is
     /// written, but the first write to each block then needs a filesystem journal commit. New bytes read as
     /// zeros.

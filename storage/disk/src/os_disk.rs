@@ -60,6 +60,10 @@ impl Disk for OsDisk {
             }
             map_io_error("open", path, error)
         })?;
+        if options.without_read_ahead {
+            // The advice only saves bandwidth, so a filesystem may reject it.
+            let _ = fadvise(&file, 0, None, Advice::Random);
+        }
         Ok(Arc::new(OsFile { file, path: path.to_path_buf(), direct: options.direct }))
     }
 
@@ -346,6 +350,15 @@ impl DiskFile for OsFile {
 
     fn zero_range(&self, offset: u64, len: u64) -> Result<()> {
         self.write_zeros(offset, len, ZERO_CHUNK_DELAY)
+    }
+
+    fn punch_hole(&self, offset: u64, len: u64) -> Result<()> {
+        let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+        if len == 0 {
+            return Ok(());
+        }
+        rustix::io::retry_on_intr(|| may_block(|| fallocate(&self.file, flags, offset, len)))
+            .map_err(|error| self.map_io_error("punch a hole into", error.into()))
     }
 
     fn preallocate(&self, len: u64) -> Result<()> {

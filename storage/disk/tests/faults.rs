@@ -10,8 +10,14 @@ use disk::faulty::{FaultAction, FaultyDisk, OpKind};
 use disk::framed_file::{read_framed, write_framed};
 use disk::{AlignedBuf, DIRECT_ALIGN, Disk, DiskError, DiskFile, OpenOptions, create_dir_durably};
 
-const CREATE: OpenOptions =
-    OpenOptions { create: true, create_new: false, write: true, direct: false, long_lived: false };
+const CREATE: OpenOptions = OpenOptions {
+    create: true,
+    create_new: false,
+    write: true,
+    direct: false,
+    long_lived: false,
+    without_read_ahead: false,
+};
 
 fn disk(seed: u64) -> FaultyDisk {
     let disk = FaultyDisk::new(seed);

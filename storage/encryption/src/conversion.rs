@@ -17,8 +17,14 @@ use crate::root_key::{RandomBytes, RootKeys};
 use crate::xts::UNIT_BYTES;
 
 const COPY_BUFFER_BYTES: usize = 1 << 20;
-const CREATE_NEW: OpenOptions =
-    OpenOptions { create: false, create_new: true, write: true, direct: false, long_lived: false };
+const CREATE_NEW: OpenOptions = OpenOptions {
+    create: false,
+    create_new: true,
+    write: true,
+    direct: false,
+    long_lived: false,
+    without_read_ahead: false,
+};
 
 /// A source directory that is locked and ready to be copied.
 #[derive(Debug)]

@@ -342,6 +342,16 @@ impl DiskFile for EncryptedFile {
         self.write_at(&ZEROS[..saturating_usize(end - blocks.end)], blocks.end)
     }
 
+    fn punch_hole(&self, offset: u64, len: u64) -> Result<()> {
+        let Some(state) = self.state()? else {
+            // An empty file still shows whether the filesystem supports holes.
+            return if self.buffered.is_empty()? { self.buffered.punch_hole(offset, len) } else { Ok(()) };
+        };
+        // Rewriting a part of a cipher block would need free space, and would disturb readers of the other part.
+        let (start, end) = (offset.next_multiple_of(BLOCK), round_down(offset + len, BLOCK));
+        self.buffered.punch_hole(state.header.content_start() + start, end.saturating_sub(start))
+    }
+
     fn preallocate(&self, len: u64) -> Result<()> {
         let state = self.state_for_write()?;
         let _guard = locked_for_io(&state.write_lock);

@@ -8,6 +8,7 @@ use wire::ids::Offset;
 use wire::record::{BATCH_HEADER_LEN, BatchHeader};
 
 use crate::LogError;
+use crate::index::THINNED_INTERVAL_BYTES;
 use crate::read_buffer::{POOLED_BUFFER_BYTES, READ_BUFFERS};
 
 /// Offset at which the checksummed part of a batch begins (see the table in `wire::record`).
@@ -23,7 +24,7 @@ pub(crate) const MAX_READ_BYTES: usize = 1 << 20;
 /// requested one, and the header after the last.
 const READ_OVERHEAD_BYTES: usize = 8 << 10;
 const _: () = assert!(
-    MAX_READ_BYTES + READ_OVERHEAD_BYTES == POOLED_BUFFER_BYTES,
+    MAX_READ_BYTES + READ_OVERHEAD_BYTES + THINNED_INTERVAL_BYTES as usize == POOLED_BUFFER_BYTES,
     "a full read must fit a pooled buffer"
 );
 
@@ -60,6 +61,8 @@ pub(crate) struct BatchScanner {
     /// The unconsumed part of `buffer`, starting at `position`.
     chunk: Bytes,
     read_size: usize,
+    /// The bytes that the next read fetches in addition, because the caller will skip them.
+    extra_read_bytes: usize,
     /// The position given to [`BatchScanner::stop_reads_at`], or 0 if there is none.
     read_boundary: u64,
     blocking: BlockingIoMode,
@@ -85,6 +88,7 @@ impl BatchScanner {
             buffer: Bytes::new(),
             chunk,
             read_size,
+            extra_read_bytes: 0,
             read_boundary: 0,
             blocking,
         }
@@ -94,6 +98,11 @@ impl BatchScanner {
     /// (within the size limits) and little else.
     pub(crate) fn set_read_hint(&mut self, bytes: usize) {
         self.read_size = (bytes.min(MAX_READ_BYTES) + READ_OVERHEAD_BYTES).max(MIN_READ_BYTES);
+    }
+
+    /// Makes the first read longer, so that the requested batches share one buffer although `bytes` precede them.
+    pub(crate) fn extend_first_read(&mut self, bytes: usize) {
+        self.extra_read_bytes = bytes;
     }
 
     /// Makes reads that start before the batch at `position` end `READ_OVERHEAD_BYTES` into that batch, which
@@ -220,9 +229,10 @@ impl BatchScanner {
         if remaining < needed {
             return Err(self.corrupt("segment ends in the middle of a batch"));
         }
+        let read_size = self.read_size + self.extra_read_bytes;
         let read_size = match saturating_usize(self.read_boundary.saturating_sub(self.position)) {
-            0 => self.read_size,
-            before_boundary => self.read_size.min(before_boundary + READ_OVERHEAD_BYTES),
+            0 => read_size,
+            before_boundary => read_size.min(before_boundary + READ_OVERHEAD_BYTES),
         };
         let mut buffer = READ_BUFFERS.take(remaining.min(read_size.max(needed)));
         let buf = buffer.as_mut_slice();
@@ -241,6 +251,7 @@ impl BatchScanner {
         if read < needed {
             return Err(self.corrupt("log file is shorter than the segment"));
         }
+        self.extra_read_bytes = 0;
         self.buffer = buffer.freeze();
         self.buffer.truncate(read);
         self.chunk = self.buffer.clone();

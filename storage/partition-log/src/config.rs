@@ -2,7 +2,7 @@
 
 use crate::open_segment_cache::OpenSegmentCache;
 use crate::tail_cache::TailCacheBudget;
-use crate::wal_file_references::WalBytesReferencedByFile;
+use crate::wal_links::LinkedWalFiles;
 
 /// Configuration of a partition log.
 #[derive(Debug, Clone)]
@@ -26,11 +26,10 @@ pub struct LogConfig {
     /// Whether the retention sizes also limit the size of a segment. Default false.
     pub rolls_by_retention_size: bool,
     /// When the log is busy, batches of at least this size that are durable in a WAL file are referenced
-    /// there instead of being written again. Default 4 KiB.
+    /// there instead of being written again. Default 128 KiB.
     pub write_once_bytes: usize,
-    /// Tracks how many bytes of each WAL file segments reference. Clones share it, so a broker has one for
-    /// all partitions.
-    pub wal_usage: WalBytesReferencedByFile,
+    /// The WAL files that segments link to. Clones share it, so a broker has one for all partitions.
+    pub wal_files: LinkedWalFiles,
     /// Cache of open files and indexes of sealed segments. Clones share it, so a broker has one for all
     /// partitions.
     pub cache: OpenSegmentCache,
@@ -67,8 +66,8 @@ impl Default for LogConfig {
             retention_bytes: None,
             local_retention: None,
             rolls_by_retention_size: false,
-            write_once_bytes: 4 << 10,
-            wal_usage: WalBytesReferencedByFile::default(),
+            write_once_bytes: 128 << 10,
+            wal_files: LinkedWalFiles::default(),
             cache: OpenSegmentCache::default(),
             opens_with_damage: false,
         }

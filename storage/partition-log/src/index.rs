@@ -16,6 +16,9 @@
 //!
 //! The first batch is indexed, and after that each batch that starts at least the index interval after the
 //! last indexed one.
+//!
+//! A growing segment [thins](SegmentIndex::thin) the older entries in memory, so that the size of its batches does not
+//! decide how much memory a replica needs.
 
 use crate::SegmentInfo;
 
@@ -23,6 +26,18 @@ use crate::SegmentInfo;
 pub(crate) const OFFSET_ENTRY_LEN: usize = 8;
 /// Length of a time index entry in bytes.
 pub(crate) const TIME_ENTRY_LEN: usize = 12;
+/// The distance between thinned entries, which is also the smallest read from a log file.
+pub(crate) const THINNED_INTERVAL_BYTES: u32 = 64 << 10;
+/// The newest entries, which most reads use, are not thinned.
+const RECENT_ENTRIES: usize = 1024;
+
+/// The first entries of an index, as they are in its two files.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct IndexPrefix {
+    pub(crate) entries: usize,
+    pub(crate) offset_crc: u32,
+    pub(crate) time_crc: u32,
+}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct IndexEntry {
@@ -52,6 +67,9 @@ impl IndexEntry {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct SegmentIndex {
     entries: Vec<IndexEntry>,
+    /// Number of leading elements of `entries` that remain of the thinned ones, and of the entries that were dropped.
+    thinned: usize,
+    dropped: usize,
     offset_crc: u32,
     time_crc: u32,
     max_timestamp: i64,
@@ -59,7 +77,14 @@ pub(crate) struct SegmentIndex {
 
 impl Default for SegmentIndex {
     fn default() -> Self {
-        Self { entries: Vec::new(), offset_crc: 0, time_crc: 0, max_timestamp: i64::MIN }
+        Self {
+            entries: Vec::new(),
+            thinned: 0,
+            dropped: 0,
+            offset_crc: 0,
+            time_crc: 0,
+            max_timestamp: i64::MIN,
+        }
     }
 }
 
@@ -95,8 +120,49 @@ impl SegmentIndex {
         self.entries.push(entry);
     }
 
+    /// Returns the number of entries in the index files, once all are written.
     pub(crate) fn len(&self) -> usize {
-        self.entries.len()
+        self.dropped + self.entries.len()
+    }
+
+    pub(crate) fn as_prefix(&self) -> IndexPrefix {
+        IndexPrefix { entries: self.len(), offset_crc: self.offset_crc, time_crc: self.time_crc }
+    }
+
+    /// Keeps only one entry per [`THINNED_INTERVAL_BYTES`] of those that are `written` and not recent.
+    pub(crate) fn thin(&mut self, written: IndexPrefix) {
+        assert!(written.entries <= self.len(), "the index files must be a prefix of the index");
+        let end = written
+            .entries
+            .saturating_sub(self.dropped)
+            .min(self.entries.len().saturating_sub(RECENT_ENTRIES));
+        if end <= self.thinned {
+            return;
+        }
+        let mut kept = self.entries[..self.thinned].last().map(|entry| entry.position);
+        let is_dropped = |entry: &mut IndexEntry| {
+            let is_near = kept.is_some_and(|kept| entry.position - kept < THINNED_INTERVAL_BYTES);
+            kept = kept.filter(|_| is_near).or(Some(entry.position));
+            is_near
+        };
+        let dropped = self.entries.extract_if(self.thinned..end, is_dropped).count();
+        (self.thinned, self.dropped) = (end - dropped, self.dropped + dropped);
+        if self.entries.capacity() > 2 * self.entries.len() {
+            self.entries.shrink_to(self.entries.len() + RECENT_ENTRIES);
+        }
+    }
+
+    /// Returns true if entries may have been dropped directly after `entry`.
+    pub(crate) fn is_thinned_at(&self, entry: IndexEntry) -> bool {
+        self.dropped > 0
+            && self.entries[..self.thinned].last().is_some_and(|last| entry.position <= last.position)
+    }
+
+    /// Returns an index of only the entries in memory, from which new index files can be written.
+    pub(crate) fn without_thinned_entries(&self) -> Self {
+        let mut index = Self { max_timestamp: self.max_timestamp, ..Self::default() };
+        self.entries.iter().for_each(|entry| index.push(*entry));
+        index
     }
 
     pub(crate) fn memory_bytes(&self) -> usize {
@@ -151,7 +217,8 @@ impl SegmentIndex {
     /// Encodes the entries from index `from` onward, and returns the bytes for the offset index and the time
     /// index.
     pub(crate) fn encode_from(&self, from: usize) -> (Vec<u8>, Vec<u8>) {
-        let new = self.entries.get(from..).unwrap_or_default();
+        assert!(from >= self.dropped + self.thinned, "thinned entries cannot be written again");
+        let new = self.entries.get(from - self.dropped..).unwrap_or_default();
         let mut offsets = Vec::with_capacity(new.len() * OFFSET_ENTRY_LEN);
         let mut times = Vec::with_capacity(new.len() * TIME_ENTRY_LEN);
         for entry in new {
@@ -237,6 +304,29 @@ mod tests {
         assert_eq!(SegmentIndex::from_bytes(&offsets, &corrupt, index.checksums(), 90), None);
         assert_eq!(SegmentIndex::from_bytes(&offsets[..8], &times, index.checksums(), 90), None);
         assert_eq!(SegmentIndex::from_bytes(&offsets[..9], &times[..12], index.checksums(), 90), None);
+    }
+
+    #[test]
+    fn thinning_bounds_memory_and_keeps_the_files_and_lookups_valid() {
+        let (mut full, mut thinned, mut stored) =
+            (SegmentIndex::default(), SegmentIndex::default(), Vec::new());
+        for n in 0..262_144 {
+            full.add_batch(n, n * 4096, n.into(), 4096);
+            thinned.add_batch(n, n * 4096, n.into(), 4096);
+            if n % 256 == 255 {
+                stored.extend(thinned.encode_from(stored.len() / OFFSET_ENTRY_LEN).0);
+                thinned.thin(thinned.as_prefix());
+            }
+        }
+        assert_eq!((stored, thinned.as_prefix()), (full.encode_from(0).0, full.as_prefix()));
+        assert!(thinned.memory_bytes() <= 512 << 10 && full.memory_bytes() >= 4 << 20);
+        for offset in (0..262_144).step_by(97) {
+            let entry = thinned.lookup_offset(offset).unwrap();
+            let skipped = offset * 4096 - u64::from(entry.position);
+            assert!(
+                skipped < u64::from(THINNED_INTERVAL_BYTES) && (skipped == 0 || thinned.is_thinned_at(entry))
+            );
+        }
     }
 
     #[test]

@@ -20,11 +20,9 @@ use self::journal::{InstallJournal, JOURNAL_FILE};
 use crate::paths::{SUFFIXES, extents_dir, incoming_dir, parse_base_offset, segment_dir, segment_file};
 use crate::recovery::{self, LogRecoveryReport, has_same_content, reseal};
 use crate::segment::{LogDirContext, has_complete_file};
-use crate::segment_data_file::SegmentDataFile;
+use crate::segment_data_file::open_segment;
 use crate::state_snapshot::{LogStateSnapshot, SegmentInfo};
-use crate::{
-    LogConfig, LogError, OpenSegmentCache, PartitionLog, WalBytesReferencedByFile, sealed_segment_footer,
-};
+use crate::{LinkedWalFiles, LogConfig, LogError, OpenSegmentCache, PartitionLog, sealed_segment_footer};
 
 /// Index interval, in bytes, for downloaded segments.
 const INDEX_INTERVAL: u32 = 4096;
@@ -58,7 +56,7 @@ impl IncomingSegmentWriter {
                 disk,
                 dir,
                 cache: OpenSegmentCache::new(1),
-                wal_usage: WalBytesReferencedByFile::default(),
+                wal_files: LinkedWalFiles::default(),
                 generation: 0,
             },
             base,
@@ -247,7 +245,7 @@ impl PeerSegmentInstaller {
         };
         let downloaded = self.downloaded.insert(downloaded);
         let (disk, dir) = (&self.disk, &self.dir);
-        move_into_log(&**disk, dir, downloaded)?;
+        move_into_log(&**disk, &self.config.wal_files, dir, downloaded)?;
         let state = Some(self.state.clone());
         let (log, report) = recovery::open(disk.clone(), dir, self.config.clone(), state, None)?;
         // The state file does not contain the append times, and the next flush may be a long time away.
@@ -290,7 +288,7 @@ impl PeerSegmentInstaller {
         for (info, dir) in local {
             let footer = sealed_segment_footer::read(&**disk, &segment_file(&dir, info.base.0, "sealed"));
             if !footer.ok().flatten().is_some_and(|footer| has_same_content(&footer, info)) {
-                SegmentDataFile::open(disk, &dir, info.base.0, OpenOptions::default())?.sync_data()?;
+                open_segment(disk, &dir, info.base)?.sync_data()?;
             }
         }
         Ok(downloaded)
@@ -298,7 +296,12 @@ impl PeerSegmentInstaller {
 }
 
 /// Moves the downloaded segments into the log directory, skipping files that were already moved.
-fn move_into_log(disk: &dyn Disk, dir: &Path, downloaded: &[Offset]) -> Result<(), LogError> {
+fn move_into_log(
+    disk: &dyn Disk,
+    wal_files: &LinkedWalFiles,
+    dir: &Path,
+    downloaded: &[Offset],
+) -> Result<(), LogError> {
     let from = incoming_dir(dir);
     for base in downloaded {
         for suffix in SUFFIXES {
@@ -312,7 +315,7 @@ fn move_into_log(disk: &dyn Disk, dir: &Path, downloaded: &[Offset]) -> Result<(
     // Downloaded segments contain all of their bytes, so delete the extents of the segments that they
     // replaced. This must happen after the rename, because the old files have holes where the extents are.
     for base in downloaded {
-        disk.remove_dir_all(&extents_dir(dir, base.0))?;
+        wal_files.remove_dir(disk, &extents_dir(dir, base.0))?;
     }
     Ok(disk.sync_dir(dir)?)
 }

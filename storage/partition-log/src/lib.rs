@@ -25,7 +25,7 @@
 //! | `log-start.floor` | framed; the offsets below which a committed command deleted segments |
 //! | `segments.taken` | framed; the append times of each segment, see `segment_append_times.rs` |
 //! | `partition.name` | framed; the topic name and partition index, only for offline tools |
-//! | `compacted-<n>/` | a segment written by compaction or a repair, with the files above |
+//! | `compacted-<n>/` | a segment written by compaction, a repair or a `PrefixRemoval`, with the files above |
 //! | `compacting/` | temporary key hashes of a compaction round |
 //! | `incoming/` | segments that a lagging replica is downloading from a peer |
 //!
@@ -57,6 +57,7 @@ mod offset_assigned_batch;
 mod open_segment_cache;
 mod partition_name_file;
 mod paths;
+mod prefix_removal;
 mod producer_kind;
 mod producer_state;
 mod read_buffer;
@@ -78,7 +79,7 @@ mod superseded_records;
 mod tail_cache;
 mod tiering_change;
 mod tiering_schedule;
-mod wal_file_references;
+mod wal_links;
 mod write_rate;
 mod writeback_ranges;
 
@@ -96,6 +97,7 @@ pub use leader_epochs::{EpochStart, LeaderEpochs};
 pub use log::{AppendedOffsets, MAX_SMALL_SEGMENTS, PartitionLog};
 pub use open_segment_cache::OpenSegmentCache;
 pub use partition_name_file::PartitionName;
+pub use prefix_removal::PrefixRemoval;
 pub use producer_kind::ProducerKind;
 pub use producer_state::{
     MAX_TRACKED_BATCHES, PRODUCERS_MAX, ProducerBatchSequenceRange, ProducerEntry, ProducerStateTable,
@@ -117,5 +119,7 @@ pub use state_snapshot::{LogStateSnapshot, RecoveryPoint, SegmentInfo, StateDeco
 pub use tail_cache::TailCacheBudget;
 pub use tiering_change::TieringChange;
 pub use tiering_schedule::UploadRange;
-pub use wal_file_references::WalBytesReferencedByFile;
+pub use wal_links::{
+    HolePunchOutcome, HolePunchScope, LinkedWalFiles, SegmentLinks, WalFileReferences, find_linked_files,
+};
 pub use writeback_ranges::WritebackRange;

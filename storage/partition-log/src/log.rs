@@ -1,8 +1,8 @@
 //! `PartitionLog`: the single writer of a partition log.
 
 use std::ops::{Range, RangeInclusive};
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use disk::{DiskError, locked};
@@ -65,8 +65,8 @@ pub struct PartitionLog {
     pub(crate) config: LogConfig,
     /// The segment that receives appends. `None` until the first append to an empty log.
     pub(crate) active: Option<Arc<Segment>>,
-    /// Full segments whose `.sealed` file has not been written yet.
-    pub(crate) unsealed: Vec<Arc<Segment>>,
+    /// Full segments whose `.sealed` file has not been written yet. Only readers may keep a removed segment's files.
+    pub(crate) unsealed: Vec<Weak<Segment>>,
     pub(crate) unflushed: UnflushedAppends,
     /// True if enough was appended before the last flush to make hard links to WAL files worthwhile.
     pub(crate) busy: bool,
@@ -229,7 +229,7 @@ impl PartitionLog {
         self.shared.view().tail.set_bytes_max(config.tail_cache_bytes);
         self.config = LogConfig {
             cache: self.config.cache.clone(),
-            wal_usage: self.config.wal_usage.clone(),
+            wal_files: self.config.wal_files.clone(),
             tail_budget: self.config.tail_budget.clone(),
             ..config
         };
@@ -323,7 +323,7 @@ impl PartitionLog {
         // A pinned segment must be in one of the two lists at all times.
         locked(&self.shared.pending_deletion).append(&mut obsolete);
         drop(view);
-        self.unsealed.retain(|segment| !is_obsolete(segment));
+        self.unsealed.retain(|segment| segment.upgrade().is_some_and(|segment| !is_obsolete(&segment)));
         if self.active.as_ref().is_some_and(is_obsolete) {
             self.active = None;
         }
@@ -392,7 +392,7 @@ impl PartitionLog {
     /// [`LogError::Failed`].
     pub fn flush_plan(&mut self) -> Result<FlushPlan, LogError> {
         self.shared.check_not_failed()?;
-        self.unsealed.retain(|segment| !segment.is_sealed());
+        self.unsealed.retain(|segment| segment.upgrade().is_some_and(|segment| !segment.is_sealed()));
         self.busy = std::mem::take(&mut self.unflushed).is_busy(self.config.segment_bytes);
         let times = segment_append_times::times_to_persist(
             &self.shared.persisted_times(),
@@ -408,7 +408,7 @@ impl PartitionLog {
             });
         Ok(FlushPlan {
             shared: self.shared.clone(),
-            full_segments: self.unsealed.clone(),
+            full_segments: self.unsealed.iter().filter_map(Weak::upgrade).collect(),
             active: self.active.clone(),
             times,
             recovery_point,
@@ -507,7 +507,7 @@ impl PartitionLog {
         let segment = Arc::new(self.shared.track_failure(created)?);
         self.shared.dir_needs_sync.store(true, Ordering::Release);
         self.shared.view().segments.insert(base, segment.clone());
-        self.unsealed.extend(self.active.replace(segment.clone()));
+        self.unsealed.extend(self.active.replace(segment.clone()).as_ref().map(Arc::downgrade));
         Ok(segment)
     }
 

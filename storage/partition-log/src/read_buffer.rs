@@ -7,9 +7,9 @@ use bytes::Bytes;
 use disk::locked;
 
 /// The size of every pooled buffer.
-pub(crate) const POOLED_BUFFER_BYTES: usize = (1 << 20) + (8 << 10);
-/// Shorter reads get a buffer of their own, so that a buffer is at most twice as large as its read.
-const MIN_POOLED_READ_BYTES: usize = POOLED_BUFFER_BYTES / 2;
+pub(crate) const POOLED_BUFFER_BYTES: usize = (1 << 20) + (72 << 10);
+/// Shorter reads get a buffer of their own, so that a buffer is at most about twice as large as its read.
+const MIN_POOLED_READ_BYTES: usize = 1 << 19;
 /// Maximum number of unused buffers in a pool.
 const MAX_FREE_BUFFERS: usize = 16;
 

@@ -509,24 +509,12 @@ impl LogReader {
         !locked(&self.shared.pending_deletion).is_empty()
     }
 
-    /// Returns true if any segment has bytes in this WAL file. Does not access the disk.
+    /// Returns true if a flush would free the space of removed segments, because no reader uses one of them.
     #[must_use]
-    pub fn uses_wal_file(&self, file: u64) -> bool {
-        self.shared.view().segments.values().any(|segment| segment.uses_wal_file(file))
-    }
-
-    /// Copies all extents in a WAL file into the segments' own files and releases the WAL file. Used when
-    /// only a small part of the file is still referenced. The WAL must no longer be using the file. Blocks on
-    /// disk I/O. Extents that cannot be read, or for which there is no space, stay in the WAL file.
-    ///
-    /// # Errors
-    /// After resource exhaustion ([`LogError::is_resource_exhausted`]) the call can be retried. Any other
-    /// error is fatal to the broker (I3).
-    pub fn copy_from_wal(&self, file: u64) -> Result<(), LogError> {
-        self.shared.check_not_failed()?;
-        let segments: Vec<_> = self.shared.view().segments.values().cloned().collect();
-        let copied = segments.iter().try_for_each(|segment| segment.copy_from_wal(file));
-        self.shared.track_failure(copied)
+    pub fn has_deletable_segments(&self) -> bool {
+        let is_unused = |segment: &Arc<Segment>| Arc::strong_count(segment) == 1;
+        locked(&self.shared.pending_deletion).iter().any(is_unused)
+            || locked(&self.shared.replaced).iter().any(|(_, segment)| is_unused(segment))
     }
 
     /// Returns true if a segment is open for appends. The next append then needs a new file only if that

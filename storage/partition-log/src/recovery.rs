@@ -12,12 +12,15 @@ use wire::ids::Offset;
 use crate::append_time_index::AppendTimeIndex;
 use crate::log::PartitionLog;
 use crate::log_start_floor_file::{StartOffsetFloor, limit_floor, read_floor};
-use crate::paths::{COMPACTING_DIR, floor_file, parse_base_offset, parse_generation, segment_file};
+use crate::paths::{
+    COMPACTING_DIR, extents_dir, floor_file, parse_base_offset, parse_generation, segment_file,
+};
 use crate::segment::{LogDirContext, Segment, load_index, rebuild_index};
 use crate::segment_append_times;
 use crate::shared_log_state::{ReaderVisibleLogState, SharedLog};
 use crate::state_snapshot::{LogStateSnapshot, RecoveryPoint, SegmentInfo};
 use crate::tail_cache::TailCache;
+use crate::wal_links::extent_table;
 use crate::write_rate::UnflushedAppends;
 use crate::{LogConfig, LogError, sealed_segment_footer};
 
@@ -109,14 +112,19 @@ pub(crate) fn open(
     let local_start = state.local_start.unwrap_or_default().max(Offset(floor.local_start));
     Arc::make_mut(&mut state.remote).remove_below(state.log_start);
 
-    let (cache, wal_usage) = (config.cache.clone(), config.wal_usage.clone());
-    let log_dir = LogDirContext { disk, dir: dir.to_path_buf(), cache, wal_usage, generation: 0 };
+    let (cache, wal_files) = (config.cache.clone(), config.wal_files.clone());
+    let log_dir = LogDirContext { disk, dir: dir.to_path_buf(), cache, wal_files, generation: 0 };
 
     let append_time_index = AppendTimeIndex::open(&persisted_times, &state.segments, state.next_offset.0);
     let mut report = LogRecoveryReport::default();
     // Nothing is removed before this check. If the log has lost a file, others may be the last copy (I17).
     let check = |info: &SegmentInfo| {
-        report.tolerate(&config, check_segment_files(&log_dir.for_generation(info.generation), info))
+        let (log_dir, is_last) =
+            (log_dir.for_generation(info.generation), state.segments.last() == Some(info));
+        if !is_last && has_last_bytes(&log_dir, info).unwrap_or(false) {
+            return Ok(Some(info.len));
+        }
+        report.tolerate(&config, check_segment_files(&log_dir, info))
     };
     let stored = state.segments.iter().map(check).collect::<Result<_, _>>()?;
     let last_generation = remove_unreferenced(&log_dir, &state, &mut report)?;
@@ -190,7 +198,7 @@ fn remove_unreferenced(
         }
         let path = log_dir.dir.join(&entry.name);
         match entry.is_dir {
-            true => log_dir.disk.remove_dir_all(&path)?,
+            true => log_dir.wal_files.remove_dir(&*log_dir.disk, &path)?,
             false => log_dir.disk.remove(&path)?,
         }
         removed = true;
@@ -214,25 +222,25 @@ type OpenedSegments = (BTreeMap<u64, Arc<Segment>>, Option<Arc<Segment>>);
 fn open_segments(
     log_dir: &LogDirContext,
     state: &LogStateSnapshot,
-    stored: Vec<Option<StoredSegmentSize>>,
+    stored_lens: Vec<Option<u64>>,
     config: &LogConfig,
     report: &mut LogRecoveryReport,
 ) -> Result<OpenedSegments, LogError> {
     let (mut segments, mut active) = (BTreeMap::new(), None);
-    for (index, (info, stored)) in state.segments.iter().zip(stored).enumerate() {
+    for (index, (info, stored_len)) in state.segments.iter().zip(stored_lens).enumerate() {
         let log_dir = log_dir.for_generation(info.generation);
-        let opened = stored.map(|stored| {
+        let opened = stored_len.map(|stored_len| {
             // A rewritten segment is never appended to, so the next batch starts a new segment.
             if index + 1 < state.segments.len() || info.generation > 0 {
-                return open_sealed(&log_dir, info, stored.wal_bytes, config, report).map(Arc::new);
+                return open_sealed(&log_dir, info, config, report).map(Arc::new);
             }
-            report.bytes_truncated += stored.len.saturating_sub(info.len);
+            report.bytes_truncated += stored_len.saturating_sub(info.len);
             let (segment, rebuilt) = Segment::reopen(log_dir.clone(), info, config.index_interval_bytes)?;
             report.segments_rescanned += usize::from(rebuilt);
             Ok(active.insert(Arc::new(segment)).clone())
         });
         let intact = report.tolerate(config, opened.transpose())?.flatten();
-        let segment = intact.unwrap_or_else(|| Arc::new(Segment::sealed(log_dir, *info, BTreeMap::new())));
+        let segment = intact.unwrap_or_else(|| Arc::new(Segment::sealed(log_dir, *info)));
         segments.insert(info.base.0, segment);
     }
     Ok((segments, active))
@@ -243,7 +251,6 @@ fn open_segments(
 fn open_sealed(
     log_dir: &LogDirContext,
     info: &SegmentInfo,
-    wal_bytes: BTreeMap<u64, u64>,
     config: &LogConfig,
     report: &mut LogRecoveryReport,
 ) -> Result<Segment, LogError> {
@@ -251,10 +258,10 @@ fn open_sealed(
     let footer = sealed_segment_footer::read(&*log_dir.disk, &path)?;
     if let Some(found) = footer.filter(|found| has_same_content(found, info)) {
         let found = SegmentInfo { append_times: info.append_times, generation: info.generation, ..found };
-        return Ok(Segment::sealed(log_dir.clone(), found, wal_bytes));
+        return Ok(Segment::sealed(log_dir.clone(), found));
     }
     report.segments_rescanned += 1;
-    Ok(Segment::sealed(log_dir.clone(), reseal(log_dir, info, config.index_interval_bytes)?, wal_bytes))
+    Ok(Segment::sealed(log_dir.clone(), reseal(log_dir, info, config.index_interval_bytes)?))
 }
 
 /// Validates an entire segment against `info`, truncates any trailing bytes, and rebuilds its indexes and
@@ -283,19 +290,13 @@ pub(crate) fn reseal(
     Ok(info)
 }
 
-/// The size of a segment on disk, including bytes that the restored state does not cover.
-struct StoredSegmentSize {
-    len: u64,
-    /// The number of its bytes in each WAL file.
-    wal_bytes: BTreeMap<u64, u64>,
-}
-
-/// Fails if a file with a segment's records is missing or shorter than `info` says.
-fn check_segment_files(log_dir: &LogDirContext, info: &SegmentInfo) -> Result<StoredSegmentSize, LogError> {
+/// Returns the length of a segment on disk, including bytes that `info` does not cover. Fails if a file with its
+/// records is missing or too short.
+fn check_segment_files(log_dir: &LogDirContext, info: &SegmentInfo) -> Result<u64, LogError> {
     match log_dir.open_log(info.base.0, disk::OpenOptions::default()) {
         Ok(file) if file.len()? >= info.len => {
             file.check_extents(info)?;
-            Ok(StoredSegmentSize { len: file.len()?, wal_bytes: file.wal_bytes() })
+            Ok(file.len()?)
         }
         Ok(_) if log_dir.disk.has_corrupt_header(&segment_file(&log_dir.dir, info.base.0, "log")) => {
             let reason = "every copy of the log file's encryption header is corrupt";
@@ -306,6 +307,20 @@ fn check_segment_files(log_dir: &LogDirContext, info: &SegmentInfo) -> Result<St
         }
         Err(error) => Err(LogError::from_read(info.base, error)),
     }
+}
+
+/// Returns true if the last bytes of a sealed segment exist. This does not depend on the number of its extents, which
+/// [`crate::SegmentLinks::load`] checks later.
+fn has_last_bytes(log_dir: &LogDirContext, info: &SegmentInfo) -> Result<bool, DiskError> {
+    let (disk, options) = (&*log_dir.disk, disk::OpenOptions::default());
+    if disk.open(&segment_file(&log_dir.dir, info.base.0, "log"), options)?.len()? >= info.len {
+        return Ok(true);
+    }
+    let dir = extents_dir(&log_dir.dir, info.base.0);
+    let Some(last) = extent_table::read_last_entry(disk, &dir)?.filter(|last| last.end() >= info.len) else {
+        return Ok(false);
+    };
+    Ok(disk.open(&extent_table::link_path(&dir, last.file), options)?.len()? >= last.wal_range().end)
 }
 
 pub(crate) fn has_same_content(a: &SegmentInfo, b: &SegmentInfo) -> bool {

@@ -3,8 +3,8 @@
 mod damage;
 pub(crate) mod extension;
 mod extension_progress;
+mod extent_copy;
 
-use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -16,14 +16,17 @@ use wire::record::append_checksum;
 
 use self::extension_progress::ExtensionProgress;
 use crate::batch_scanner::{BatchScanner, BlockingIoMode, MAX_READ_BYTES, ScanStepOutcome};
-use crate::index::{IndexEntry, OFFSET_ENTRY_LEN, SegmentIndex, TIME_ENTRY_LEN};
+use crate::index::{
+    IndexEntry, IndexPrefix, OFFSET_ENTRY_LEN, SegmentIndex, THINNED_INTERVAL_BYTES, TIME_ENTRY_LEN,
+};
 use crate::offset_assigned_batch::OffsetAssignedBatch;
 use crate::open_segment_cache::{OpenSegment, OpenSegmentCache};
 use crate::paths::{SUFFIXES, extents_dir, segment_dir, segment_file};
 use crate::segment_append_times::AppendTimeRange;
-use crate::segment_data_file::{SegmentDataFile, WalBatchLocation};
+use crate::segment_data_file::{SegmentDataFile, WalBatchLocation, open_segment};
 use crate::state_snapshot::SegmentInfo;
-use crate::wal_file_references::{SegmentWalReferences, WalBytesReferencedByFile};
+use crate::wal_links::extent_table::WalBackedExtent;
+use crate::wal_links::{LinkedWalFiles, SegmentLinks};
 use crate::writeback_ranges::WritebackRange;
 use crate::{LogError, sealed_segment_footer};
 
@@ -36,7 +39,7 @@ pub(crate) struct LogDirContext {
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) dir: PathBuf,
     pub(crate) cache: OpenSegmentCache,
-    pub(crate) wal_usage: WalBytesReferencedByFile,
+    pub(crate) wal_files: LinkedWalFiles,
     /// See [`SegmentInfo::generation`].
     pub(crate) generation: u32,
 }
@@ -53,7 +56,17 @@ impl LogDirContext {
         base: u64,
         options: OpenOptions,
     ) -> Result<Arc<SegmentDataFile>, DiskError> {
-        Ok(Arc::new(SegmentDataFile::open(&self.disk, &self.dir, base, options)?))
+        Ok(Arc::new(SegmentDataFile::open(
+            &self.disk,
+            self.wal_files.open_links(),
+            &self.dir,
+            base,
+            options,
+        )?))
+    }
+
+    fn new_links(&self, base: u64) -> Arc<SegmentLinks> {
+        SegmentLinks::new(self.disk.clone(), self.wal_files.clone(), &self.dir, base)
     }
 
     /// Recreates the directory if it was deleted while the log was open, so that writes can continue.
@@ -74,7 +87,7 @@ pub(crate) struct Segment {
     base: u64,
     /// Key in the cache of open segments.
     cache_key: u64,
-    usage: SegmentWalReferences,
+    links: Arc<SegmentLinks>,
     state: Mutex<SegmentState>,
 }
 
@@ -94,8 +107,8 @@ enum SegmentKind {
     Growing {
         file: Arc<SegmentDataFile>,
         index: SegmentIndex,
-        /// Number of entries that are already in the index files.
-        index_written: usize,
+        /// The entries that are already in the index files.
+        index_written: IndexPrefix,
         /// File position up to which write-back has been started.
         writeback_end: u64,
     },
@@ -122,15 +135,15 @@ impl Segment {
             OpenOptions { create_new: true, write: true, long_lived: true, ..OpenOptions::default() };
         log_dir.recreate_if_missing()?;
         let file = log_dir.open_log(base, options)?;
-        let kind =
-            SegmentKind::Growing { file, index: SegmentIndex::default(), index_written: 0, writeback_end: 0 };
+        let (index, index_written) = Default::default();
+        let kind = SegmentKind::Growing { file, index, index_written, writeback_end: 0 };
         let cache_key = log_dir.cache.new_key();
-        let usage = SegmentWalReferences::new(log_dir.wal_usage.clone(), BTreeMap::new());
+        let links = log_dir.new_links(base);
         Ok(Self {
             log_dir,
             base,
             cache_key,
-            usage,
+            links,
             state: Mutex::new(SegmentState {
                 next: base,
                 len: 0,
@@ -142,9 +155,8 @@ impl Segment {
         })
     }
 
-    /// Creates a sealed segment whose `.sealed` file matches the state. `wal_bytes` is the number of its
-    /// bytes in each WAL file.
-    pub(crate) fn sealed(log_dir: LogDirContext, info: SegmentInfo, wal_bytes: BTreeMap<u64, u64>) -> Self {
+    /// Creates a sealed segment whose `.sealed` file matches the state.
+    pub(crate) fn sealed(log_dir: LogDirContext, info: SegmentInfo) -> Self {
         let cache_key = log_dir.cache.new_key();
         let (next, len, crc, append_times) = (info.next.0, info.len, info.crc, info.append_times);
         let state = Mutex::new(SegmentState {
@@ -155,8 +167,9 @@ impl Segment {
             kind: SegmentKind::Sealed(info),
             extension: ExtensionProgress::default(),
         });
-        let usage = SegmentWalReferences::new(log_dir.wal_usage.clone(), wal_bytes);
-        Self { log_dir, base: info.base.0, cache_key, usage, state }
+        let links = log_dir.new_links(info.base.0);
+        links.defer_load(info);
+        Self { log_dir, base: info.base.0, cache_key, links, state }
     }
 
     /// Reopens the active segment of a restored state: truncates it to its recorded length and loads or
@@ -169,13 +182,14 @@ impl Segment {
         let base = info.base.0;
         let file = log_dir
             .open_log(base, OpenOptions { write: true, long_lived: true, ..OpenOptions::default() })?;
-        let (index, rebuilt) = match load_index(&log_dir, info)? {
+        let (mut index, rebuilt) = match load_index(&log_dir, info)? {
             Some(index) => (index, false),
             None => (rebuild_index(file.clone(), info, index_interval)?, true),
         };
         file.set_len(info.len)?;
-        let index_written = if rebuilt { 0 } else { index.len() };
-        if index_written == 0 {
+        let index_written = if rebuilt { IndexPrefix::default() } else { index.as_prefix() };
+        index.thin(index_written);
+        if index_written.entries == 0 {
             // The creation of these files may have been interrupted.
             for path in ["index", "timeindex"].map(|suffix| segment_file(&log_dir.dir, base, suffix)) {
                 if log_dir.disk.exists(&path) {
@@ -195,8 +209,10 @@ impl Segment {
             extension: ExtensionProgress::default(),
         });
         let cache_key = log_dir.cache.new_key();
-        let usage = SegmentWalReferences::new(log_dir.wal_usage.clone(), file.wal_bytes());
-        Ok((Self { log_dir, base, cache_key, usage, state }, rebuilt))
+        let links = log_dir.new_links(base);
+        links.load_from(&file);
+        file.forget_unlinked_extents();
+        Ok((Self { log_dir, base, cache_key, links, state }, rebuilt))
     }
 
     /// Returns the directory that holds the segment's files.
@@ -274,17 +290,17 @@ impl Segment {
             SegmentState { kind: SegmentKind::Sealed(_), .. } => return Err(LogError::Failed),
         };
         // Write without holding the lock, so that readers are not blocked during the copy to the page cache.
-        let linked_file = match (wal_location, header.first_chunk()) {
-            (Some(wal_location), Some(head))
-                if file.append_extent(len, batch.len(), *head, wal_location)? =>
-            {
-                Some(wal_location.file)
-            }
-            _ => None,
-        };
-        match linked_file {
-            Some(wal_file) => self.usage.add(wal_file, batch.len() as u64),
-            None => file.write_vectored_at(&[&header, rest], len)?,
+        let is_linked =
+            match (wal_location, header.first_chunk(), u32::try_from(len), u32::try_from(batch.len())) {
+                (Some(location), Some(&head), Ok(position), Ok(len)) => {
+                    let extent =
+                        WalBackedExtent { position, len, file: location.file, offset: location.offset, head };
+                    self.links.append(&file, extent, &location.path)?
+                }
+                _ => false,
+            };
+        if !is_linked {
+            file.write_vectored_at(&[&header, rest], len)?;
         }
         let mut state =
             self.record_append(batch.base, batch.next, len, batch.len(), max_timestamp, index_interval);
@@ -351,11 +367,11 @@ impl Segment {
 
     /// Deletes the segment's files. No other reference to the segment may exist.
     pub(crate) fn remove_files(&self) -> Result<(), DiskError> {
-        let LogDirContext { disk, dir, generation, .. } = &self.log_dir;
+        let LogDirContext { disk, dir, generation, wal_files, .. } = &self.log_dir;
         if *generation > 0 {
             return disk.remove_dir_all(dir);
         }
-        disk.remove_dir_all(&extents_dir(dir, self.base))?;
+        wal_files.remove_dir(&**disk, &extents_dir(dir, self.base))?;
         for suffix in SUFFIXES {
             match disk.remove(&segment_file(dir, self.base, suffix)) {
                 Ok(()) | Err(DiskError::NotFound { .. }) => {}
@@ -368,10 +384,13 @@ impl Segment {
     /// Makes the log bytes durable, and writes the new index entries. Those can be rebuilt, so only the first
     /// are synced.
     pub(crate) fn flush(&self) -> Result<(), LogError> {
-        let (file, from, bytes) = match &*self.lock() {
-            SegmentState { kind: SegmentKind::Growing { file, index, index_written, .. }, .. } => {
-                (file.clone(), *index_written, index.encode_from(*index_written))
-            }
+        let (file, from, bytes, written) = match &*self.lock() {
+            SegmentState { kind: SegmentKind::Growing { file, index, index_written, .. }, .. } => (
+                file.clone(),
+                index_written.entries,
+                index.encode_from(index_written.entries),
+                index.as_prefix(),
+            ),
             SegmentState { kind: SegmentKind::Sealed(_), .. } => return Ok(()),
         };
         file.sync_data()?;
@@ -390,8 +409,8 @@ impl Segment {
             }
         }
         if let SegmentKind::Growing { index, index_written, .. } = &mut self.lock().kind {
-            *index_written = from + bytes.0.len() / OFFSET_ENTRY_LEN;
-            assert!(*index_written <= index.len(), "the index files must be a prefix of the in-memory index");
+            *index_written = written;
+            index.thin(written);
         }
         Ok(())
     }
@@ -431,33 +450,6 @@ impl Segment {
         {
             self.log_dir.cache.put(self.cache_key, Arc::new(OpenSegment { file, index }));
         }
-        Ok(())
-    }
-
-    pub(crate) fn uses_wal_file(&self, file: u64) -> bool {
-        self.usage.contains(file)
-    }
-
-    /// Copies the segment's extents from a WAL file into its own file, and releases the WAL file.
-    pub(crate) fn copy_from_wal(&self, file: u64) -> Result<(), LogError> {
-        if !self.uses_wal_file(file) {
-            return Ok(());
-        }
-        let growing = match &self.lock().kind {
-            SegmentKind::Growing { file, .. } => Some(file.clone()),
-            SegmentKind::Sealed(_) => None,
-        };
-        let write = OpenOptions { write: true, ..OpenOptions::default() };
-        let log = match growing.map_or_else(|| self.log_dir.open_log(self.base, write), Ok) {
-            // The segment is damaged, and its repair releases the WAL file.
-            Err(error) if !error.is_resource_exhausted() => return Ok(()),
-            log => log?,
-        };
-        if log.copy_from_wal(file)? {
-            self.usage.remove(file);
-        }
-        // The cached entry may hold WAL files open that are no longer needed.
-        self.log_dir.cache.remove(self.cache_key);
         Ok(())
     }
 
@@ -509,34 +501,45 @@ impl Segment {
         blocking: BlockingIoMode,
     ) -> Result<Option<BatchScanner>, LogError> {
         let relative = offset - self.base;
-        self.scan(max_bytes, blocking, |index| index.lookup_offset(relative))
+        self.scan(max_bytes, blocking, |index| {
+            let entry = index.lookup_offset(relative)?;
+            let is_inexact = u64::from(entry.relative_offset) < relative && index.is_thinned_at(entry);
+            Some((entry, if is_inexact { THINNED_INTERVAL_BYTES } else { 0 }))
+        })
     }
 
     /// Returns a scan that starts at a position before which all records are older than `timestamp`.
     pub(crate) fn scan_for_time(&self, timestamp: i64) -> Result<Option<BatchScanner>, LogError> {
-        self.scan(MAX_READ_BYTES, BlockingIoMode::Allowed, |index| index.lookup_time(timestamp))
+        self.scan(MAX_READ_BYTES, BlockingIoMode::Allowed, |index| Some((index.lookup_time(timestamp)?, 0)))
     }
 
+    /// `find_start` returns the entry at which the scan starts, and how many more bytes than usual it may skip.
     fn scan(
         &self,
         max_bytes: usize,
         blocking: BlockingIoMode,
-        find_start: impl Fn(&SegmentIndex) -> Option<IndexEntry>,
+        find_start: impl Fn(&SegmentIndex) -> Option<(IndexEntry, u32)>,
     ) -> Result<Option<BatchScanner>, LogError> {
         let state = self.lock();
         let limit = state.len;
         let lookup = |index: &SegmentIndex| {
-            let (relative, position) =
-                find_start(index).map_or((0, 0), |entry| (entry.relative_offset, u64::from(entry.position)));
-            let read_end = position + MAX_SKIPPED_BYTES + max_bytes.min(MAX_READ_BYTES) as u64;
-            (relative, position, index.lookup_position(read_end).filter(|_| read_end < limit))
+            let (relative, position, skipped) = find_start(index).map_or((0, 0, 0), |(entry, skipped)| {
+                (entry.relative_offset, u64::from(entry.position), skipped)
+            });
+            let read_end =
+                position + MAX_SKIPPED_BYTES + u64::from(skipped) + max_bytes.min(MAX_READ_BYTES) as u64;
+            // A thinned index does not know the last batch that fits.
+            let boundary = index
+                .lookup_position(read_end)
+                .filter(|entry| read_end < limit && !index.is_thinned_at(*entry));
+            (relative, position, skipped, boundary)
         };
         let found: Option<(Arc<dyn DiskFile>, _)> = match &state.kind {
             SegmentKind::Growing { file, index, .. } => Some((file.clone(), lookup(index))),
             SegmentKind::Sealed(_) => None,
         };
         drop(state);
-        let (file, (relative, position, boundary)) = match found {
+        let (file, (relative, position, skipped, boundary)) = match found {
             Some(found) => found,
             None => match self.open_sealed(blocking)? {
                 Some(open) => (open.file.clone(), lookup(&open.index)),
@@ -545,6 +548,7 @@ impl Segment {
         };
         let expected = self.base + u64::from(relative);
         let mut scan = BatchScanner::new(file, self.base, expected, position, limit).blocking(blocking);
+        scan.extend_first_read(saturating_usize(skipped));
         if let Some(entry) = boundary {
             scan.stop_reads_at(entry.position.into());
         }
@@ -604,9 +608,11 @@ impl Segment {
 
     /// Returns the memory of the segment, without an index that is in the cache of open segments.
     pub(crate) fn memory_bytes(&self) -> usize {
-        let index =
-            if let SegmentKind::Growing { index, .. } = &self.lock().kind { index.memory_bytes() } else { 0 };
-        size_of::<Self>() + index
+        let growing = match &self.lock().kind {
+            SegmentKind::Growing { file, index, .. } => file.memory_bytes() + index.memory_bytes(),
+            SegmentKind::Sealed(_) => 0,
+        };
+        size_of::<Self>() + size_of::<SegmentLinks>() + growing
     }
 
     fn lock(&self) -> MutexGuard<'_, SegmentState> {
@@ -694,7 +700,7 @@ pub(crate) fn has_complete_file(
     dir: &Path,
     info: &SegmentInfo,
 ) -> Result<bool, DiskError> {
-    match SegmentDataFile::open(disk, dir, info.base.0, OpenOptions::default()) {
+    match open_segment(disk, dir, info.base) {
         Err(DiskError::NotFound { .. }) => Ok(false),
         other => Ok(other?.len()? >= info.len),
     }

@@ -12,7 +12,7 @@
 //!
 //! **Invariant:** if an extent's WAL file is not linked here, its bytes are in the log file itself. A segment
 //! therefore releases a WAL file by copying the bytes into the hole, syncing them and removing the link. The
-//! table does not change.
+//! table does not change. [`crate::wal_links`] frees the parts of WAL files that no extent uses.
 
 mod extent_check;
 
@@ -26,14 +26,8 @@ use wire::ids::Offset;
 
 use crate::batch_scanner::BlockingIoMode;
 use crate::paths::{extents_dir, segment_file};
-
-/// Number of leading bytes of an extent that are stored in the table, because they contain the fields that
-/// the log stamps on a batch.
-pub(crate) const HEAD_LEN: usize = 16;
-/// Length of an extent table entry in bytes.
-const ENTRY_LEN: usize = 44;
-/// Maximum number of WAL files that one segment keeps open.
-const MAX_OPEN_WAL_FILES: usize = 4;
+use crate::wal_links::extent_table::{self, ENTRY_LEN, HEAD_LEN, TABLE_FILE, WalBackedExtent};
+use crate::wal_links::open_link_cache::{OpenLinkCache, OpenLinkKey};
 
 /// The location of a batch that is durable in a WAL file.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -46,65 +40,19 @@ pub struct WalBatchLocation {
     pub offset: u64,
 }
 
-/// A byte range of the segment that is stored in a WAL file.
-///
-/// | offset | size | field, little endian |
-/// |---|---|---|
-/// | 0 | 4 | position in the segment |
-/// | 4 | 4 | length |
-/// | 8 | 8 | number of the file |
-/// | 16 | 8 | offset in the file |
-/// | 24 | 16 | the first bytes, as they are in the segment |
-/// | 40 | 4 | CRC-32C of bytes 0..40 |
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct WalBackedExtent {
-    position: u32,
-    len: u32,
-    file: u64,
-    offset: u64,
-    head: [u8; HEAD_LEN],
-}
-
-impl WalBackedExtent {
-    fn end(&self) -> u64 {
-        u64::from(self.position) + u64::from(self.len)
-    }
-
-    fn encode(&self) -> [u8; ENTRY_LEN] {
-        let mut bytes = [0; ENTRY_LEN];
-        bytes[..4].copy_from_slice(&self.position.to_le_bytes());
-        bytes[4..8].copy_from_slice(&self.len.to_le_bytes());
-        bytes[8..16].copy_from_slice(&self.file.to_le_bytes());
-        bytes[16..24].copy_from_slice(&self.offset.to_le_bytes());
-        bytes[24..40].copy_from_slice(&self.head);
-        let crc = crc32c::crc32c(&bytes[..40]);
-        bytes[40..].copy_from_slice(&crc.to_le_bytes());
-        bytes
-    }
-
-    /// Returns `None` if the entry is corrupt or all zeros.
-    fn decode(bytes: &[u8; ENTRY_LEN]) -> Option<Self> {
-        let (body, crc) = bytes.split_last_chunk::<4>()?;
-        if crc32c::crc32c(body) != u32::from_le_bytes(*crc) {
-            return None;
-        }
-        Some(Self {
-            position: u32::from_le_bytes(*body.first_chunk()?),
-            len: u32::from_le_bytes(*body[4..].first_chunk()?),
-            file: u64::from_le_bytes(*body[8..].first_chunk()?),
-            offset: u64::from_le_bytes(*body[16..].first_chunk()?),
-            head: *body[24..].first_chunk()?,
-        })
-    }
-}
-
 /// Opens the log file of the segment with base offset `base` in `dir`, for tools that read a segment without
 /// opening the log. The result includes the bytes that are stored in WAL files.
 ///
 /// # Errors
 /// [`DiskError`] if the file does not exist or cannot be read.
 pub fn open_segment(disk: &Arc<dyn Disk>, dir: &Path, base: Offset) -> Result<Box<dyn DiskFile>, DiskError> {
-    Ok(Box::new(SegmentDataFile::open(disk, dir, base.0, OpenOptions::default())?))
+    Ok(Box::new(SegmentDataFile::open(
+        disk,
+        &Arc::new(OpenLinkCache::new(1)),
+        dir,
+        base.0,
+        OpenOptions::default(),
+    )?))
 }
 
 /// A segment's log file together with its WAL extents. It has a single writer.
@@ -116,6 +64,9 @@ pub(crate) struct SegmentDataFile {
     /// link missing, and contains all bytes.
     replacement: OnceLock<Arc<dyn DiskFile>>,
     dir: PathBuf,
+    open_links: Arc<OpenLinkCache>,
+    /// Identifies this instance in the cache of open links.
+    link_owner: u64,
     state: Mutex<WalExtentState>,
 }
 
@@ -125,19 +76,16 @@ struct WalExtentState {
     extents: Vec<WalBackedExtent>,
     /// Numbers of the WAL files that are hard-linked in the extents directory.
     linked: BTreeSet<u64>,
-    /// The most recently opened WAL files, kept open for reads.
-    open_files: Vec<(u64, Arc<dyn DiskFile>)>,
-    /// The extent table file, opened on the first write to it.
+    /// Number of table entries that were removed from `extents`, because their bytes are in the log file.
+    forgotten_extents: usize,
+    /// The extent table file, which is open from a write to it until the next sync.
     table: Option<Arc<dyn DiskFile>>,
     pending_sync: UnsyncedFiles,
-    /// WAL files up to this number have been or are being copied into the log file, and accept no new
-    /// extents.
-    copied_through: Option<u64>,
 }
 
 impl WalExtentState {
-    fn is_copied(&self, file: u64) -> bool {
-        self.copied_through >= Some(file)
+    fn table_entries(&self) -> usize {
+        self.forgotten_extents + self.extents.len()
     }
 }
 
@@ -151,6 +99,7 @@ struct UnsyncedFiles {
 }
 
 /// Where the bytes at a position are stored, and the position at which that changes.
+#[derive(Clone, Copy)]
 enum SegmentByteLocation {
     Local { end: u64 },
     Head { bytes: [u8; HEAD_LEN], from: usize },
@@ -160,84 +109,85 @@ enum SegmentByteLocation {
 impl SegmentDataFile {
     pub(crate) fn open(
         disk: &Arc<dyn Disk>,
+        open_links: &Arc<OpenLinkCache>,
         dir: &Path,
         base: u64,
         options: OpenOptions,
     ) -> Result<Self, DiskError> {
         let local = disk.open(&segment_file(dir, base, "log"), options)?;
-        let dir = extents_dir(dir, base);
-        let mut state =
-            if options.create_new { WalExtentState::default() } else { load_extents(&**disk, &dir)? };
+        let (dir, mut state) = (extents_dir(dir, base), WalExtentState::default());
+        if !options.create_new {
+            state.linked = extent_table::list_links(&**disk, &dir)?;
+            // Without links, only a writer needs the table, to find its end.
+            if options.write || !state.linked.is_empty() {
+                state.extents = extent_table::read_table(&**disk, &dir)?;
+            }
+        }
         let has_extents = !state.extents.is_empty();
         state.pending_sync =
             UnsyncedFiles { local: !options.create_new, extents: has_extents, dir: has_extents };
-        Ok(Self { disk: disk.clone(), local, replacement: OnceLock::new(), dir, state: Mutex::new(state) })
+        Ok(Self {
+            disk: disk.clone(),
+            local,
+            replacement: OnceLock::new(),
+            dir,
+            open_links: open_links.clone(),
+            link_owner: open_links.new_owner(),
+            state: Mutex::new(state),
+        })
     }
 
-    /// Returns how many bytes of this segment are stored in each WAL file.
-    pub(crate) fn wal_bytes(&self) -> BTreeMap<u64, u64> {
+    /// Returns the extents in memory, and the numbers of the linked WAL files.
+    pub(crate) fn extents_and_links(&self) -> (Vec<WalBackedExtent>, BTreeSet<u64>) {
         let state = self.lock();
-        let mut wal_bytes = BTreeMap::new();
-        for extent in state.extents.iter().filter(|extent| state.linked.contains(&extent.file)) {
-            *wal_bytes.entry(extent.file).or_default() += u64::from(extent.len);
-        }
-        wal_bytes
+        (state.extents.clone(), state.linked.clone())
     }
 
-    /// Appends an extent of `len` bytes at `position`, the current end of the file, that references a batch
-    /// in the WAL. `head` holds the first bytes as they appear in the segment. Returns false if the WAL file
-    /// cannot be referenced; the caller must then write the bytes.
-    pub(crate) fn append_extent(
-        &self,
-        position: u64,
-        len: usize,
-        head: [u8; HEAD_LEN],
-        location: &WalBatchLocation,
-    ) -> Result<bool, DiskError> {
-        assert!(len >= HEAD_LEN, "an extent must be at least as long as its head");
-        let (Ok(position), Ok(len)) = (u32::try_from(position), u32::try_from(len)) else { return Ok(false) };
-        let (is_copied, is_linked) = {
-            let state = self.lock();
-            (state.is_copied(location.file), state.linked.contains(&location.file))
-        };
-        if is_copied || (!is_linked && !self.link_wal_file(location)?) {
-            return Ok(false);
-        }
-        let extent = WalBackedExtent { position, len, file: location.file, offset: location.offset, head };
-        let count = self.lock().extents.len();
+    pub(crate) fn is_linked(&self, file: u64) -> bool {
+        self.lock().linked.contains(&file)
+    }
+
+    pub(crate) fn memory_bytes(&self) -> usize {
+        let state = self.lock();
+        state.extents.capacity() * size_of::<WalBackedExtent>() + state.linked.len() * size_of::<u64>()
+    }
+
+    /// Appends an extent that begins at the current end of the file, and whose WAL file is linked.
+    pub(crate) fn append_extent(&self, extent: WalBackedExtent) -> Result<(), DiskError> {
+        assert!(extent.len as usize >= HEAD_LEN, "an extent must be at least as long as its head");
+        let count = self.lock().table_entries();
         // Write without holding the lock, so that readers are not blocked.
-        self.table()?.write_at(&extent.encode(), (count * ENTRY_LEN) as u64)?;
+        let table = self.table()?;
+        table.write_at(&extent.encode(), (count * ENTRY_LEN) as u64)?;
         let mut state = self.lock();
-        // The extents of this WAL file were copied in the meantime, and the copy did not include this one.
-        if state.is_copied(location.file) {
-            return Ok(false);
-        }
         let end = state.extents.last().map_or(0, WalBackedExtent::end);
         assert!(end <= extent.position.into(), "extents must not overlap");
         state.extents.push(extent);
         state.pending_sync.extents = true;
-        Ok(true)
+        // A concurrent sync may have closed the table. The next one must use a handle that saw this write (I3).
+        state.table = Some(table);
+        Ok(())
     }
 
     /// Hard-links a WAL file into the segment's extents directory. Returns false if that is not possible.
-    fn link_wal_file(&self, location: &WalBatchLocation) -> Result<bool, DiskError> {
-        if self.lock().extents.is_empty() {
+    pub(crate) fn link_wal_file(&self, file: u64, wal_path: &Path) -> Result<bool, DiskError> {
+        if self.lock().table_entries() == 0 {
             self.disk.create_dir_all(&self.dir)?;
             self.lock().pending_sync.dir = true;
         }
-        let link_path = self.wal_link_path(location.file);
-        let link_result = match self.disk.hard_link(&location.path, &link_path) {
+        let link_path = extent_table::link_path(&self.dir, file);
+        let link_result = match self.disk.hard_link(wal_path, &link_path) {
             // A process that died before writing the extent left this link behind.
             Err(DiskError::AlreadyExists { .. }) => {
                 self.disk.remove(&link_path)?;
-                self.disk.hard_link(&location.path, &link_path)
+                self.disk.hard_link(wal_path, &link_path)
             }
             other => other,
         };
         match link_result {
             // Only the link count prevents the WAL from overwriting the file, so verify it.
             Ok(()) if self.disk.link_count(&link_path)? > 1 => {
-                self.lock().linked.insert(location.file);
+                self.lock().linked.insert(file);
                 Ok(true)
             }
             Ok(()) => {
@@ -252,41 +202,22 @@ impl SegmentDataFile {
         }
     }
 
-    /// Copies the segment's extents from a WAL file into the local log file and removes the link. The WAL
-    /// must no longer be using the file. Returns false and keeps the link if the bytes cannot be read or
-    /// there is no space to write them.
-    pub(crate) fn copy_from_wal(&self, file: u64) -> Result<bool, DiskError> {
-        let extents: Vec<WalBackedExtent> = {
-            let mut state = self.lock();
-            state.copied_through = state.copied_through.max(Some(file));
-            state.extents.iter().filter(|extent| extent.file == file).copied().collect()
-        };
-        for extent in extents {
-            if !self.copy_extent(&extent)? {
-                return Ok(false);
-            }
-        }
-        self.local.sync_data()?;
-        let mut state = self.lock();
-        state.linked.remove(&file);
-        state.open_files.retain(|(number, _)| *number != file);
-        drop(state);
-        remove_if_exists(&*self.disk, &self.wal_link_path(file)).map(|()| true)
+    /// Returns the file at the `.log` path, without the bytes that are in WAL files.
+    pub(crate) fn local_file(&self) -> Arc<dyn DiskFile> {
+        self.local.clone()
     }
 
-    /// Copies an extent into the local log file. Returns false if that is not possible; no data is lost in
-    /// that case.
-    fn copy_extent(&self, extent: &WalBackedExtent) -> Result<bool, DiskError> {
-        let mut bytes = vec![0; saturating_usize(extent.len)];
-        let error = match self.read_exact_at(&mut bytes, extent.position.into()) {
-            Ok(()) => match self.local.write_at(&bytes, extent.position.into()) {
-                Err(error @ (DiskError::Full { .. } | DiskError::ShortRead { .. })) => error,
-                written => return written.map(|()| true),
-            },
-            Err(error) => error,
-        };
-        tracing::debug!(%error, "failed to copy record data from a WAL file into its segment; keeping the WAL file");
-        Ok(false)
+    /// Reads the extents of these WAL files from the log file from now on, and frees their memory.
+    pub(crate) fn forget_links(&self, files: impl IntoIterator<Item = u64>) {
+        files.into_iter().for_each(|file| _ = self.lock().linked.remove(&file));
+        self.forget_unlinked_extents();
+    }
+
+    /// Frees the memory of the extents whose bytes are in the log file.
+    pub(crate) fn forget_unlinked_extents(&self) {
+        let WalExtentState { extents, linked, forgotten_extents, .. } = &mut *self.lock();
+        *forgotten_extents += extents.extract_if(.., |extent| !linked.contains(&extent.file)).count();
+        extents.shrink_to_fit();
     }
 
     fn sync(&self, pending_sync: UnsyncedFiles) -> Result<(), DiskError> {
@@ -294,7 +225,8 @@ impl SegmentDataFile {
             self.local.sync_data()?;
         }
         if pending_sync.extents && !mutant::is_active(Mutant::ExtentsNotSynced) {
-            self.table()?.sync_data()?;
+            let open_table = self.lock().table.take();
+            open_table.map_or_else(|| self.table(), Ok)?.sync_data()?;
             self.recreate_dir_if_missing()?;
             self.disk.sync_dir(&self.dir)?;
         }
@@ -309,19 +241,13 @@ impl SegmentDataFile {
         if self.disk.exists(&self.dir) { Ok(()) } else { self.disk.create_dir_all(&self.dir) }
     }
 
-    fn wal_link_path(&self, file: u64) -> PathBuf {
-        self.dir.join(format!("{file:020}"))
-    }
-
     fn table(&self) -> Result<Arc<dyn DiskFile>, DiskError> {
         if let Some(table) = &self.lock().table {
             return Ok(table.clone());
         }
         let options = OpenOptions { create: true, write: true, ..OpenOptions::default() };
         self.recreate_dir_if_missing()?;
-        let table = self.disk.open(&self.dir.join(TABLE_FILE), options)?;
-        self.lock().table = Some(table.clone());
-        Ok(table)
+        self.disk.open(&self.dir.join(TABLE_FILE), options)
     }
 
     fn source_at(&self, position: u64) -> SegmentByteLocation {
@@ -348,31 +274,25 @@ impl SegmentDataFile {
 
     /// Opens the WAL file with this number. Returns `None` if it is no longer linked here.
     fn wal_file(&self, file: u64) -> Result<Option<Arc<dyn DiskFile>>, DiskError> {
-        if let Some(wal_file) = self.wal_file_if_open(file) {
+        let (cache, key) = (&self.open_links, OpenLinkKey { owner: self.link_owner, file });
+        let generation = cache.generation();
+        if let Some(wal_file) = cache.get(key) {
             return Ok(Some(wal_file));
         }
-        let opened = match self.disk.open(&self.wal_link_path(file), OpenOptions::default()) {
+        let options = OpenOptions { without_read_ahead: true, ..OpenOptions::default() };
+        let opened = match self.disk.open(&extent_table::link_path(&self.dir, file), options) {
             Err(DiskError::NotFound { .. }) => {
-                self.lock().linked.remove(&file);
                 // The code that removed the link first put the bytes into the file that is now at the `.log`
                 // path.
                 let current = self.disk.open(self.local.path(), OpenOptions::default())?;
                 self.replacement.get_or_init(|| current);
+                self.lock().linked.remove(&file);
                 return Ok(None);
             }
             other => other?,
         };
-        let mut state = self.lock();
-        if state.open_files.len() == MAX_OPEN_WAL_FILES {
-            state.open_files.remove(0);
-        }
-        state.open_files.push((file, opened.clone()));
+        cache.insert(key, opened.clone(), generation);
         Ok(Some(opened))
-    }
-
-    fn wal_file_if_open(&self, file: u64) -> Option<Arc<dyn DiskFile>> {
-        let state = self.lock();
-        state.open_files.iter().find(|(entry, _)| *entry == file).map(|(_, entry)| entry.clone())
     }
 
     /// Reads up to `buf.len()` bytes. Returns `None` if the read would block and `blocking` does not allow
@@ -383,8 +303,9 @@ impl SegmentDataFile {
         offset: u64,
         blocking: BlockingIoMode,
     ) -> Result<Option<usize>, DiskError> {
-        let mut done = 0;
+        let (mut done, open_links) = (0, &self.open_links);
         while done < buf.len() {
+            let generation = open_links.generation();
             let position = offset + done as u64;
             let rest = &mut buf[done..];
             let source = self.source_at(position);
@@ -408,7 +329,7 @@ impl SegmentDataFile {
                     }
                 }
                 (SegmentByteLocation::InWal { file, offset, .. }, BlockingIoMode::Never) => {
-                    match self.wal_file_if_open(file) {
+                    match open_links.get(OpenLinkKey { owner: self.link_owner, file }) {
                         Some(wal_file) => (wal_file, offset),
                         None => return Ok(None),
                     }
@@ -420,6 +341,10 @@ impl SegmentDataFile {
                 BlockingIoMode::Never if file.read_nowait(&mut rest[..read_len], from)? => read_len,
                 BlockingIoMode::Never => return Ok(None),
             };
+            if matches!(source, SegmentByteLocation::InWal { .. }) && open_links.generation() != generation {
+                // The link may have been removed, and the bytes replaced with a hole.
+                continue;
+            }
             done += read;
             if read < read_len {
                 break;
@@ -495,7 +420,7 @@ impl DiskFile for SegmentDataFile {
         Ok(())
     }
 
-    /// Truncates the file; never extends it. The truncation of the extent table is durable when this returns.
+    /// Truncates the file; never extends it, and never cuts off a [forgotten](Self::forget_links) extent. The truncation of the extent table is durable when this returns.
     fn set_len(&self, len: u64) -> Result<(), DiskError> {
         let local_len = self.local.len()?;
         self.lock().pending_sync.local |= local_len > len;
@@ -506,7 +431,7 @@ impl DiskFile for SegmentDataFile {
             let kept = state.extents.partition_point(|extent| u64::from(extent.position) < len);
             let is_truncated = kept < state.extents.len();
             state.extents.truncate(kept);
-            (kept, is_truncated)
+            (state.table_entries(), is_truncated)
         };
         // A power failure can tear the entries, or the encryption header, of a table that has no extent to remove.
         if is_truncated || self.disk.exists(&self.dir.join(TABLE_FILE)) {
@@ -524,7 +449,15 @@ impl DiskFile for SegmentDataFile {
             state.linked.retain(|file| needed.contains(file));
             unused
         };
-        unused.iter().try_for_each(|file| remove_if_exists(&*self.disk, &self.wal_link_path(*file)))
+        unused
+            .iter()
+            .try_for_each(|file| remove_if_exists(&*self.disk, &extent_table::link_path(&self.dir, *file)))
+    }
+
+    /// Affects only the bytes in the log file itself.
+    fn punch_hole(&self, offset: u64, len: u64) -> Result<(), DiskError> {
+        self.lock().pending_sync.local = true;
+        self.local.punch_hole(offset, len)
     }
 
     fn zero_range(&self, offset: u64, len: u64) -> Result<(), DiskError> {
@@ -558,36 +491,10 @@ impl DiskFile for SegmentDataFile {
     }
 }
 
-const TABLE_FILE: &str = "table";
-
-/// Loads a segment's extents and linked WAL files. The table is read up to the first corrupt entry: entries
-/// torn by a crash were not part of any persisted state.
-fn load_extents(disk: &dyn Disk, dir: &Path) -> Result<WalExtentState, DiskError> {
-    if !disk.exists(dir) {
-        return Ok(WalExtentState::default());
+impl Drop for SegmentDataFile {
+    fn drop(&mut self) {
+        self.open_links.close_owned_by(self.link_owner);
     }
-    let mut bytes = Vec::new();
-    match disk.open(&dir.join(TABLE_FILE), OpenOptions::default()) {
-        Ok(table) => {
-            bytes.resize(saturating_usize(table.len()?), 0);
-            let read = table.read_at(&mut bytes, 0)?;
-            bytes.truncate(read);
-        }
-        // A power failure lost the table before anything was synced. Links may remain.
-        Err(DiskError::NotFound { .. }) => {}
-        Err(error) => return Err(error),
-    }
-    let mut extents: Vec<WalBackedExtent> = Vec::new();
-    for entry in bytes.as_chunks::<ENTRY_LEN>().0 {
-        match WalBackedExtent::decode(entry) {
-            Some(extent) if extents.last().is_none_or(|last| last.end() <= extent.position.into()) => {
-                extents.push(extent);
-            }
-            _ => break,
-        }
-    }
-    let linked = disk.list(dir)?.iter().filter_map(|entry| entry.name.parse().ok()).collect();
-    Ok(WalExtentState { extents, linked, ..WalExtentState::default() })
 }
 
 fn remove_if_exists(disk: &dyn Disk, path: &Path) -> Result<(), DiskError> {

@@ -32,8 +32,14 @@ impl LogReader {
 
     /// Returns true if [`LogReader::remove_replaced`] has left a segment that is pinned or being read.
     #[must_use]
-    pub fn has_replaced_segments(&self, before: u64) -> bool {
-        locked(&self.shared.replaced).iter().any(|(number, _)| *number < before)
+    pub fn has_replaced_segments(&self) -> bool {
+        !locked(&self.shared.replaced).is_empty()
+    }
+
+    /// Returns true if a segment that one of the first `replacement_count` replacements has removed still has files.
+    #[must_use]
+    pub fn has_segments_replaced_until(&self, replacement_count: u64) -> bool {
+        locked(&self.shared.replaced).iter().any(|(number, _)| *number <= replacement_count)
     }
 
     /// Finds a segment in the log, or among the removed segments whose files still exist.

@@ -40,7 +40,7 @@ impl PartitionLog {
     pub fn install_rebuild(&mut self, mut rebuild: SegmentRebuild) {
         assert!(Arc::ptr_eq(&self.shared, &rebuild.writer.shared), "the rebuild must belong to this log");
         assert_eq!(rebuild.writer.next, rebuild.original.next_offset(), "the rebuild must be complete");
-        self.unsealed.retain(|segment| !Arc::ptr_eq(segment, &rebuild.original));
+        self.unsealed.retain(|segment| segment.as_ptr() != Arc::as_ptr(&rebuild.original));
         rebuild.writer.replace_inputs();
     }
 }

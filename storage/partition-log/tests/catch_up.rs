@@ -194,7 +194,7 @@ pub(crate) fn with_extents(seed: u64, config: LogConfig) -> (LogTestHarness, Par
         host.append(&mut log, &input(n)).unwrap();
         host.flush(&mut log).unwrap();
     }
-    assert!(host.config.wal_usage.total() > 0);
+    assert!(host.config.wal_files.referenced_bytes() > 0);
     (host, log)
 }
 

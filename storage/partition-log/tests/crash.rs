@@ -100,7 +100,7 @@ fn check_power_failure_at_each_operation(factory: LogHarnessFactory) {
     let operations = baseline.disk.stats().mutations - before;
     assert!(operations > 200, "the workload has too few operations for a meaningful test: {operations}");
     assert!(log.segment_count() > 2 && log.log_start() > Offset(0));
-    let has_extents = baseline.config.wal_usage.total() > 0;
+    let has_extents = baseline.config.wal_files.referenced_bytes() > 0;
     assert_eq!(
         has_extents,
         baseline.wal.is_some(),

@@ -63,10 +63,10 @@ fn idle_log_is_uploaded_and_releases_its_segments_and_wal_files() {
     commit(&mut log, (15, 17));
     let targets = [1_004, 1_005, 1_017].map(|now_ms| log.local_retention_target(LOCAL, Some(now_ms)));
     assert_eq!(targets, [None, Some(Offset(5)), Some(Offset(17))]);
-    assert!(host.config.wal_usage.total() > 0);
+    assert!(host.config.wal_files.referenced_bytes() > 0);
     set_local_start(&mut log, 17);
     host.flush(&mut log).unwrap();
-    assert_eq!((log.size_bytes(), host.config.wal_usage.total(), due(&log, 9_000)), (0, 0, None));
+    assert_eq!((log.size_bytes(), host.config.wal_files.referenced_bytes(), due(&log, 9_000)), (0, 0, None));
     assert!(host.disk.list(&host.dir).unwrap().iter().all(|entry| !entry.name.starts_with('0')));
     let floor = disk::framed_file::read_framed(&host.disk, &host.dir.join("log-start.floor"), *b"ALTRFLOR");
     assert_eq!(floor.unwrap().1, [2, 0, 0, 0, 0, 0, 0, 0, 17, 0, 0, 0, 0, 0, 0, 0]);

@@ -113,6 +113,7 @@ pub struct ApiMetrics {
     pub(crate) memory_limit_bytes: Gauge,
     component_memory: Family<ComponentLabel, Gauge>,
     pub(crate) segment_wal_bytes: Gauge,
+    pub(crate) erased_until_timestamp_seconds: Gauge,
     pub(crate) raft_groups: Gauge,
     pub(crate) raft_leaders: Gauge,
     pub(crate) raft_apply_lag: Gauge,
@@ -168,6 +169,7 @@ impl ApiMetrics {
             memory_limit_bytes: Gauge::default(),
             component_memory: Family::default(),
             segment_wal_bytes: Gauge::default(),
+            erased_until_timestamp_seconds: Gauge::default(),
             raft_groups: Gauge::default(),
             raft_leaders: Gauge::default(),
             raft_apply_lag: Gauge::default(),
@@ -313,6 +315,11 @@ impl ApiMetrics {
                 "altair_segment_wal_bytes",
                 "Segment data that is stored in write-ahead log (WAL) files",
                 &self.segment_wal_bytes,
+            ),
+            (
+                "altair_erased_until_timestamp_seconds",
+                "Unix time up to which removed records have been erased from the data directory, or 0",
+                &self.erased_until_timestamp_seconds,
             ),
             (
                 "altair_raft_groups",

@@ -5,8 +5,8 @@
 //! raised on request ([`Command::RaiseLevel`]) once every broker supports the new one. An unused cluster
 //! raises its level automatically, because there is no reason to downgrade it.
 //!
-//! No distributed build uses the levels between 1 and 10. Levels up to 15 are frozen, because distributed builds
-//! support them, so a new feature needs level 16.
+//! No distributed build uses the levels between 1 and 10. Levels up to 16 are frozen, because distributed builds
+//! support them, so a new feature needs level 17.
 
 use std::collections::BTreeSet;
 
@@ -18,7 +18,7 @@ use super::image::MetadataImage;
 /// The level of a newly formed cluster, and of a broker whose handshake does not announce one.
 pub const FIRST: u32 = 1;
 /// The highest level that this build supports.
-pub const NEWEST: u32 = 16;
+pub const NEWEST: u32 = 17;
 
 /// Declares each feature's level as a constant, and lists the descriptions that `cluster upgrade status` shows. The
 /// comment on a row says what older brokers cannot handle, unless that is the whole feature.
@@ -212,11 +212,14 @@ features! {
     JOB_ACTIONS = 16, "retrying and cancelling single jobs, and redriving dead letters to one queue";
     /// Adds [`super::cron::CronCommand::Update`].
     CRON_UPDATES = 16, "cron schedules can be paused and updated without delay while they catch up";
+
+    /// A replica rewrites its first segment from the log start on, and erased WAL files get a stamp.
+    RECORD_ERASURE = 17, "records that are deleted from the middle of a segment free their space, and are erased";
 }
 
 /// The released builds, each with the highest level that it supports. Every release adds an entry. All of them
 /// support a rolling upgrade to this build, so every level check is still needed.
-const RELEASED: [(&str, u32); 7] = [
+const RELEASED: [(&str, u32); 8] = [
     ("0.1.0", 1),
     ("0.1.0+30eb6ad", 10),
     ("0.1.0+83eea651", 11),
@@ -224,6 +227,7 @@ const RELEASED: [(&str, u32); 7] = [
     ("0.1.0+c17f2893", 13),
     ("0.1.0+4d419b84", 14),
     ("0.1.0+8634c95e", 15),
+    ("0.1.0+8ed96b16", 16),
 ];
 
 /// Returns the features that this build knows to be enabled by raising the level from `from` to `to`.

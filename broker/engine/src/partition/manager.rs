@@ -14,7 +14,7 @@ use wire::ids::{PartitionIndex, RaftGroupId, ReplicaId, TopicId};
 
 use super::keys::index_state::KeyIndexStats;
 use super::keys::indexer;
-use super::lifecycle::{gap_report, reconcile, unclean_start};
+use super::lifecycle::{gap_report, reconcile, retired_replica_cleanup, unclean_start};
 use super::manager_context::{PartitionManagerArgs, PartitionManagerContext};
 use super::mirror::write_mode_sync;
 use super::produce::producer_expiry;
@@ -26,7 +26,9 @@ use super::replication::{group_reconfiguration, isr_report, leader_report, leade
 use super::scrub;
 use super::storage::disk_guard::DiskGuard;
 use super::storage::flush::FlushScope;
-use super::storage::{compaction_scheduler, disk_watchdog, flush, retention};
+use super::storage::{
+    compaction_scheduler, deleted_prefix, disk_watchdog, erasure, flush, retention, wal_file_cleaner,
+};
 use super::transaction::marker_writer;
 use crate::runtime::FileDescriptorBudget;
 
@@ -48,6 +50,10 @@ impl PartitionManager {
         tasks.spawn("partition-registry", reconcile::run(shared.clone(), stop.clone()));
         tasks.spawn("partition-flush", flush::run(shared.clone(), stop.clone()));
         disk_watchdog::spawn(&shared);
+        tasks.spawn("replica-removal", retired_replica_cleanup::run(shared.clone(), stop.clone()));
+        tasks.spawn("wal-file-cleaner", wal_file_cleaner::run(shared.clone(), stop.clone()));
+        tasks.spawn("deleted-prefix-cleaner", deleted_prefix::run(shared.clone(), stop.clone()));
+        tasks.spawn("record-erasure", erasure::run(shared.clone(), stop.clone()));
         tasks.spawn("leader-report", leader_report::run(shared.clone(), stop.clone()));
         tasks.spawn("isr-report", isr_report::run(shared.clone(), stop.clone()));
         tasks.spawn("partition-moves", group_reconfiguration::run(shared.clone(), stop.clone()));
@@ -134,7 +140,14 @@ impl PartitionManager {
     /// Bytes of segment data that are stored in WAL files.
     #[must_use]
     pub fn wal_bytes(&self) -> u64 {
-        self.0.wal_usage.total()
+        self.0.wal_files.referenced_bytes()
+    }
+
+    /// The time, in Unix milliseconds, up to which removed records have been erased; `None` before the first erasure
+    /// since startup.
+    #[must_use]
+    pub fn erased_until_ms(&self) -> Option<i64> {
+        self.0.erasure.erased_until_ms()
     }
 
     /// The size and progress of this broker's key index.
@@ -185,8 +198,7 @@ impl PartitionManager {
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn ready(&self) {
-        // Cannot fail: the sender lives as long as `self`.
-        drop(self.0.ready.subscribe().wait_for(|ready| *ready).await);
+        self.0.wait_until_ready().await;
     }
 
     /// Transfers leadership of all partitions to eligible replicas, until `deadline`. Returns the number of

@@ -1,13 +1,13 @@
 //! State shared by the partition manager's background tasks: the open replicas and broker-wide resources.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use disk::locked;
 use futures::StreamExt as _;
-use partition_log::{LogConfig, OpenSegmentCache, TailCacheBudget, WalBytesReferencedByFile};
+use partition_log::{LinkedWalFiles, LogConfig, OpenSegmentCache, TailCacheBudget};
 use raft_store::{RecoveredGroup, Wal};
 use tokio::sync::{Notify, OnceCell, Semaphore, watch};
 use tokio::time::Instant;
@@ -26,6 +26,7 @@ use super::replication::manifest_transfer::ManifestTransfer;
 use super::replication::segment_download::CopyResources;
 use super::scrub::broker_state::BrokerScrubState;
 use super::storage::disk_guard::{DiskGuard, FreeSpaceThresholds, WatchedVolume};
+use super::storage::erasure_state::ErasureState;
 use crate::config::{ReplicationConfig, StorageConfig};
 use crate::metadata::{Metadata, feature_level};
 use crate::raft::{ActiveGroups, DiskStatus, RaftGroups};
@@ -84,12 +85,16 @@ pub(crate) struct PartitionManagerContext {
     pub(crate) cache: OpenSegmentCache,
     /// Memory budget for caching the newest records of all partitions.
     pub(crate) tail_budget: TailCacheBudget,
-    /// Segment data that is stored in WAL files.
-    pub(crate) wal_usage: WalBytesReferencedByFile,
+    /// The WAL files that segments link to.
+    pub(crate) wal_files: LinkedWalFiles,
+    pub(crate) erasure: ErasureState,
     pub(crate) replicas: ReplicaMap,
     pub(crate) recovered: Mutex<BTreeMap<u64, RecoveredGroup>>,
     /// Replicas that were deleted from the WAL but still have files on disk.
     pub(crate) retired: Mutex<Vec<RetiredReplica>>,
+    /// The retired replicas whose files wait for their deletion, which `obsolete_replica_added` starts.
+    pub(crate) obsolete_replicas: Mutex<VecDeque<RetiredReplica>>,
+    pub(crate) obsolete_replica_added: Notify,
     /// Why a replica could not be opened or is considered corrupt, for operators.
     pub(crate) failures: Mutex<BTreeMap<RaftGroupId, String>>,
     /// Set once the image contains everything that was committed before this broker started.
@@ -112,8 +117,8 @@ pub(crate) struct PartitionManagerContext {
     pub(crate) sequence_conflicts: Arc<AtomicU64>,
     /// When the last non-empty flush finished.
     pub(crate) last_flush: Mutex<Option<Instant>>,
-    /// False if the filesystem does not support hard links.
-    has_hard_links: AtomicBool,
+    /// False if the filesystem does not support hard links or holes.
+    has_links_and_holes: AtomicBool,
     /// True once every replica of the first image has been opened or has failed to open.
     pub(crate) ready: watch::Sender<bool>,
 }
@@ -157,10 +162,13 @@ impl PartitionManagerContext {
             ),
             manifest_transfer: Arc::new(ManifestTransfer::new(args.env.io.clone())),
             tail_budget: TailCacheBudget::new(tail_bytes),
-            wal_usage: WalBytesReferencedByFile::default(),
+            wal_files: LinkedWalFiles::new(FileDescriptorBudget::current().linked_wal_files()),
+            erasure: ErasureState::default(),
             replicas: ReplicaMap::new(),
             recovered: Mutex::new(recovered),
             retired: Mutex::default(),
+            obsolete_replicas: Mutex::default(),
+            obsolete_replica_added: Notify::new(),
             failures: Mutex::default(),
             leadership_changed: Notify::new(),
             changed_leaders: Mutex::default(),
@@ -176,7 +184,7 @@ impl PartitionManagerContext {
                 2 * tokio::runtime::Handle::current().metrics().num_workers(),
             )),
             last_flush: Mutex::default(),
-            has_hard_links: AtomicBool::new(true),
+            has_links_and_holes: AtomicBool::new(true),
             ready: watch::Sender::new(false),
             args,
         }
@@ -201,13 +209,11 @@ impl PartitionManagerContext {
 
     /// Log settings that do not depend on a topic.
     pub(crate) fn base_log_config(&self) -> LogConfig {
-        let storage = &self.storage;
         // Segments can reference data in WAL files only if it is durable there.
-        let shares_wal_files = storage.fsync && self.has_hard_links.load(Ordering::Relaxed);
-        let write_once_bytes = if shares_wal_files { storage.write_once_bytes } else { u64::MAX };
+        let write_once_bytes = if self.storage.fsync { self.min_extent_bytes() } else { u64::MAX };
         LogConfig {
             cache: self.cache.clone(),
-            wal_usage: self.wal_usage.clone(),
+            wal_files: self.wal_files.clone(),
             write_once_bytes: usize::try_from(write_once_bytes).unwrap_or(usize::MAX),
             tail_cache_bytes: TAIL_BYTES_MAX,
             tail_budget: self.tail_budget.clone(),
@@ -216,6 +222,15 @@ impl PartitionManagerContext {
             opens_with_damage: self.metadata.image().feature_level >= feature_level::SCRUB,
             ..LogConfig::default()
         }
+    }
+
+    /// Returns the size below which batches belong in the segment's own file instead of a WAL file.
+    pub(crate) fn min_extent_bytes(&self) -> u64 {
+        if self.has_links_and_holes() { self.storage.write_once_bytes } else { u64::MAX }
+    }
+
+    pub(crate) fn has_links_and_holes(&self) -> bool {
+        self.has_links_and_holes.load(Ordering::Relaxed)
     }
 
     pub(crate) fn lag_limits(&self) -> LagLimits {
@@ -294,22 +309,28 @@ impl PartitionManagerContext {
         *self.ready.borrow()
     }
 
+    /// Waits until [`PartitionManagerContext::is_ready`] returns true. This method is cancel safe.
+    pub(crate) async fn wait_until_ready(&self) {
+        // Cannot fail: the sender lives as long as `self`.
+        drop(self.ready.subscribe().wait_for(|ready| *ready).await);
+    }
+
     /// Returns true until the replica is closed by [`PartitionManagerContext::close`].
     pub(crate) fn is_open(&self, replica: &Arc<Replica>) -> bool {
         self.replicas.get_by_group(replica.group()).is_some_and(|open| Arc::ptr_eq(&open, replica))
     }
 
-    /// Detects whether the filesystem supports hard links. Without them, segments cannot share files with the
-    /// WAL.
-    pub(crate) async fn detect_hard_links(&self) {
+    /// Detects whether the filesystem supports hard links and holes. Without the first, segments cannot share files with
+    /// the WAL. Without the second, a shared file would keep the space of removed records.
+    pub(crate) async fn detect_links_and_holes(&self) {
         let (disk, root) = (self.env.disk.clone(), self.root.clone());
-        let found = self.env.io.run(move || disk::supports_hard_links(disk.as_ref(), &root)).await;
-        let has_hard_links = found.unwrap_or(true);
-        if !has_hard_links {
+        let found = self.env.io.run(move || disk::supports_links_and_holes(disk.as_ref(), &root)).await;
+        let is_supported = found.unwrap_or(true);
+        if !is_supported {
             let data_dir = self.root.display();
-            tracing::warn!(%data_dir, "filesystem does not support hard links: large batches are written twice");
+            tracing::warn!(%data_dir, "filesystem does not support hard links or holes: large batches are written twice");
         }
-        self.has_hard_links.store(has_hard_links, Ordering::Relaxed);
+        self.has_links_and_holes.store(is_supported, Ordering::Relaxed);
     }
 
     pub(crate) fn watch_disk(&self) {

@@ -46,6 +46,12 @@ impl FileDescriptorBudget {
         (self.limit / 32).max(1)
     }
 
+    /// Maximum number of WAL files that stay open for the readers of segments. They count among the brief uses.
+    #[must_use]
+    pub fn linked_wal_files(self) -> usize {
+        (self.limit / 64).clamp(1, 64)
+    }
+
     /// Maximum number of connections above the client limit that a listener responds to at a time.
     #[must_use]
     pub fn rejected_connections(self) -> usize {

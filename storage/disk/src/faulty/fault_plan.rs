@@ -29,6 +29,8 @@ pub enum OpKind {
     Remove,
     /// Changing a file's length.
     SetLen,
+    /// Punching a hole into a file.
+    PunchHole,
 }
 
 impl OpKind {
@@ -49,6 +51,7 @@ impl OpKind {
             Self::Rename => "rename",
             Self::Remove => "remove",
             Self::SetLen => "ftruncate",
+            Self::PunchHole => "punch a hole into",
         }
     }
 }
@@ -195,7 +198,12 @@ impl FaultPlan {
             OpKind::Write => stats.writes += 1,
             OpKind::Sync => stats.syncs += 1,
             OpKind::SyncDir => stats.dir_syncs += 1,
-            OpKind::Open | OpKind::Create | OpKind::Rename | OpKind::Remove | OpKind::SetLen => {}
+            OpKind::Open
+            | OpKind::Create
+            | OpKind::Rename
+            | OpKind::Remove
+            | OpKind::SetLen
+            | OpKind::PunchHole => {}
         }
     }
 }

@@ -126,6 +126,20 @@ impl FileContent {
         }
     }
 
+    /// Zeros a range within the file, and frees the pages that it covers entirely.
+    pub(super) fn punch_hole(&mut self, offset: u64, len: u64, track_unsynced: bool) {
+        for span in spans(offset, crate::saturating_usize(len.min(self.len.saturating_sub(offset)))) {
+            if track_unsynced && self.pages.contains_key(&span.page) {
+                self.mark_dirty(&span);
+            }
+            if span.count == PAGE_SIZE {
+                self.pages.remove(&span.page);
+            } else if let Some(page) = self.pages.get_mut(&span.page) {
+                Arc::make_mut(page)[span.start..span.start + span.count].fill(0);
+            }
+        }
+    }
+
     /// Zeros the rest of the last page, so that the bytes read as zeros if the file grows again.
     fn zero_after(&mut self, len: u64, track_unsynced: bool) {
         let (page, start) = split_offset(len);

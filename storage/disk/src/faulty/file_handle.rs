@@ -146,6 +146,16 @@ impl DiskFile for FaultyFile {
         self.write(&chunks, offset)
     }
 
+    fn punch_hole(&self, offset: u64, len: u64) -> Result<()> {
+        self.check_writable(OpKind::PunchHole)?;
+        let mut state = self.shared.begin_op(OpKind::PunchHole, &self.path, Some(self.generation))?;
+        let mut content = locked(&self.content);
+        let pages_before = content.page_count();
+        content.punch_hole(offset, len, self.shared.track_unsynced);
+        state.pages_used = state.pages_used.saturating_sub(pages_before - content.page_count());
+        Ok(())
+    }
+
     fn preallocate(&self, len: u64) -> Result<()> {
         let written = locked(&self.content).len();
         self.zero_range(written, len.saturating_sub(written))

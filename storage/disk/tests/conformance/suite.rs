@@ -51,6 +51,7 @@ macro_rules! conformance_tests {
             gaps_and_growth_read_as_zeros,
             truncation_discards_data,
             zeroed_ranges_are_zero,
+            holes_read_as_zeros_and_keep_the_other_bytes,
             preallocation_adds_zeros_and_keeps_existing_data,
             open_respects_options,
             rename_and_remove_update_directory_entries,
@@ -153,6 +154,21 @@ pub(crate) fn truncation_discards_data(dir: &TestDir) {
     file.read_exact_at(&mut read, 0).unwrap();
     assert!(read[..5000].iter().all(|&byte| byte == 7));
     assert!(read[5000..].iter().all(|&byte| byte == 0));
+}
+
+pub(crate) fn holes_read_as_zeros_and_keep_the_other_bytes(dir: &TestDir) {
+    let (file, mut expected) = (dir.create("a"), vec![7; 20_000]);
+    file.write_at(&expected, 0).unwrap();
+    for hole in [1_008..13_008, 15_008..15_040, 19_008..30_000] {
+        file.punch_hole(hole.start as u64, hole.len() as u64).unwrap();
+        expected[hole.start..hole.end.min(20_000)].fill(0);
+    }
+    // An encrypted file may keep the ends of this hole.
+    file.punch_hole(16_001, 100).unwrap();
+    let mut read = vec![1; 20_001];
+    assert_eq!(file.read_at(&mut read, 0).unwrap(), 20_000);
+    assert_eq!((&read[..16_001], &read[16_101..20_000]), (&expected[..16_001], &expected[16_101..]));
+    assert_eq!(read[16_016..16_096], [0; 80]);
 }
 
 pub(crate) fn zeroed_ranges_are_zero(dir: &TestDir) {
@@ -272,7 +288,7 @@ pub(crate) fn remove_dir_all_is_recursive_and_idempotent(dir: &TestDir) {
 
 pub(crate) fn hard_link_probe_leaves_no_files(dir: &TestDir) {
     dir.create("links-2.tmp");
-    assert!(disk::supports_hard_links(&*dir.disk, &dir.root).unwrap());
+    assert!(disk::supports_links_and_holes(&*dir.disk, &dir.root).unwrap());
     assert!(dir.disk.list(&dir.root).unwrap().is_empty());
 }
 

@@ -7,7 +7,7 @@ use disk::{DiskError, OpenOptions, saturating_usize};
 
 use super::{REBUILD_INDEX_INTERVAL, Segment, SegmentKind, rebuild_index};
 use crate::batch_scanner::{BlockingIoMode, ScanStepOutcome};
-use crate::index::{OFFSET_ENTRY_LEN, TIME_ENTRY_LEN};
+use crate::index::{IndexPrefix, OFFSET_ENTRY_LEN, TIME_ENTRY_LEN};
 use crate::paths::segment_file;
 use crate::segment_data_file::SegmentDataFile;
 use crate::{LogError, sealed_segment_footer};
@@ -68,8 +68,8 @@ impl Segment {
         for path in damaged.iter().filter(|path| self.log_dir.disk.exists(path)) {
             self.log_dir.disk.remove(path)?;
         }
-        if let SegmentKind::Growing { index_written, .. } = &mut self.lock().kind {
-            *index_written = 0;
+        if let SegmentKind::Growing { index, index_written, .. } = &mut self.lock().kind {
+            (*index, *index_written) = (index.without_thinned_entries(), IndexPrefix::default());
         }
         match rebuilt {
             Some(index) => self.save_rebuilt_index(&info, &index)?,
@@ -82,14 +82,11 @@ impl Segment {
     fn expected_index_files(&self) -> Vec<(&'static str, usize, u32)> {
         let describe = |suffix, bytes: &[u8]| (suffix, bytes.len(), crc32c::crc32c(bytes));
         match &self.lock().kind {
-            SegmentKind::Growing { index_written: 0, .. } => Vec::new(),
-            SegmentKind::Growing { index, index_written, .. } => {
-                let (offsets, times) = index.encode_from(0);
-                vec![
-                    describe("index", &offsets[..index_written * OFFSET_ENTRY_LEN]),
-                    describe("timeindex", &times[..index_written * TIME_ENTRY_LEN]),
-                ]
-            }
+            SegmentKind::Growing { index_written: IndexPrefix { entries: 0, .. }, .. } => Vec::new(),
+            SegmentKind::Growing { index_written: written, .. } => vec![
+                ("index", written.entries * OFFSET_ENTRY_LEN, written.offset_crc),
+                ("timeindex", written.entries * TIME_ENTRY_LEN, written.time_crc),
+            ],
             SegmentKind::Sealed(info) => {
                 let entries = saturating_usize(info.index_entries);
                 let footer = sealed_segment_footer::encode(info);

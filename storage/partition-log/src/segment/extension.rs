@@ -117,7 +117,7 @@ impl SegmentExtension {
         let state = self.segment.lock();
         let (index, index_written) = match &state.kind {
             SegmentKind::Growing { index, index_written, .. } if state.len <= self.target.len => {
-                (index.clone(), *index_written)
+                (index.clone(), index_written.entries)
             }
             _ => return Err(LogError::NoSuchRange { segment: self.target.base }),
         };

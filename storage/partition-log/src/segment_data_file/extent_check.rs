@@ -1,4 +1,4 @@
-//! Checks during recovery that a segment has not lost extents.
+//! Checks that a segment has not lost extents, before any of its links is removed or its WAL files get holes.
 //!
 //! A crash can tear the end of the extent table, and leave links that no extent uses. Recovery overwrites
 //! those entries and removes those links. A corrupt table looks the same, but then the links hold records (I17).
@@ -6,10 +6,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::{ENTRY_LEN, SegmentDataFile, TABLE_FILE};
+use super::SegmentDataFile;
 use crate::LogError;
 use crate::batch_scanner::{BatchScanner, ScanStepOutcome};
 use crate::state_snapshot::SegmentInfo;
+use crate::wal_links::extent_table::{ENTRY_LEN, TABLE_FILE};
 
 impl SegmentDataFile {
     /// Fails if a linked WAL file is too short, or if the table has lost extents that `info` covers. Reads

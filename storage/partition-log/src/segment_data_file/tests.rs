@@ -21,12 +21,23 @@ fn extent_matches_golden_bytes() {
     }
 }
 
+fn open(disk: &Arc<dyn Disk>, options: OpenOptions) -> SegmentDataFile {
+    SegmentDataFile::open(disk, &Arc::default(), Path::new("/log"), 0, options).unwrap()
+}
+
+fn link_and_append(file: &SegmentDataFile, position: u64, bytes: &[u8], location: &WalBatchLocation) -> bool {
+    let (position, len) = (u32::try_from(position).unwrap(), u32::try_from(bytes.len()).unwrap());
+    let head = *bytes.first_chunk().unwrap();
+    let extent = WalBackedExtent { position, len, file: location.file, offset: location.offset, head };
+    file.link_wal_file(location.file, &location.path).unwrap() && file.append_extent(extent).is_ok()
+}
+
 /// Bytes 0..40 and 90..100 are in the log file, 40..90 in WAL file 1, and 100..150 in WAL file 2.
 fn file_with_extents(disk: &Arc<dyn Disk>) -> (SegmentDataFile, Vec<u8>) {
     disk.create_dir_all(Path::new("/wal")).unwrap();
     disk.create_dir_all(Path::new("/log")).unwrap();
     let options = OpenOptions { create_new: true, write: true, ..OpenOptions::default() };
-    let file = SegmentDataFile::open(disk, Path::new("/log"), 0, options).unwrap();
+    let file = open(disk, options);
     let expected: Vec<u8> = (0..150).collect();
     for (number, range) in [(1, 40..90), (2, 100..150)] {
         let path = PathBuf::from(format!("/wal/{number}"));
@@ -39,9 +50,8 @@ fn file_with_extents(disk: &Arc<dyn Disk>) -> (SegmentDataFile, Vec<u8>) {
         .unwrap();
         let local = range.start - if number == 1 { 40 } else { 10 }..range.start;
         file.write_at(&expected[local.clone()], local.start as u64).unwrap();
-        let head = *expected[range.clone()].first_chunk().unwrap();
         let location = WalBatchLocation { file: number, path: path.clone(), offset: 1000 };
-        assert!(file.append_extent(range.start as u64, range.len(), head, &location).unwrap());
+        assert!(link_and_append(&file, range.start as u64, &expected[range], &location));
         disk.remove(&path).unwrap();
     }
     (file, expected)
@@ -61,25 +71,31 @@ fn assert_all_ranges_match(file: &SegmentDataFile, expected: &[u8]) {
 }
 
 #[test]
-fn reads_are_identical_before_and_after_copying_from_wal() {
+fn reader_with_open_links_does_not_see_the_holes_after_a_copy() {
     let disk: Arc<dyn Disk> = Arc::new(FaultyDisk::new(1));
     let (file, expected) = file_with_extents(&disk);
     assert_all_ranges_match(&file, &expected);
-    assert_eq!(file.wal_bytes(), [(1, 50), (2, 50)].into());
-    let other = SegmentDataFile::open(&disk, Path::new("/log"), 0, OpenOptions::default()).unwrap();
-    file.copy_from_wal(1).unwrap();
-    file.copy_from_wal(2).unwrap();
-    assert_eq!(
-        disk.list(Path::new("/log/00000000000000000000.extents")).unwrap().len(),
-        1,
-        "only the table should remain"
-    );
-    for file in
-        [file, other, SegmentDataFile::open(&disk, Path::new("/log"), 0, OpenOptions::default()).unwrap()]
-    {
-        assert_all_ranges_match(&file, &expected);
-        assert!(file.wal_bytes().is_empty());
-    }
+    let write = OpenOptions { write: true, ..OpenOptions::default() };
+    open(&disk, write).local_file().write_at(&expected, 0).unwrap();
+    let links = [1, 2].map(|number| extent_table::link_path(&file.dir, number));
+    let wal_files = links.each_ref().map(|link| disk.open(link, write).unwrap());
+    links.iter().for_each(|link| disk.remove(link).unwrap());
+    file.open_links.invalidate();
+    wal_files.iter().for_each(|wal_file| wal_file.punch_hole(0, 2000).unwrap());
+    assert_all_ranges_match(&file, &expected);
+    assert_all_ranges_match(&open(&disk, OpenOptions::default()), &expected);
+}
+
+#[test]
+fn table_grows_at_its_end_after_extents_were_forgotten() {
+    let disk: Arc<dyn Disk> = Arc::new(FaultyDisk::new(1));
+    let (file, _) = file_with_extents(&disk);
+    file.forget_links([1]);
+    assert!(append_in_wal(&disk, &file, 3, 150, &[3; 30]));
+    file.set_len(180).unwrap();
+    let files =
+        |file: &SegmentDataFile| Vec::from_iter(file.extents_and_links().0.iter().map(|extent| extent.file));
+    assert_eq!((files(&file), files(&open(&disk, OpenOptions::default()))), (vec![2, 3], vec![1, 2, 3]));
 }
 
 #[test]
@@ -95,13 +111,13 @@ fn synced_extents_and_truncation_survive_power_failure() {
         file.sync_data().unwrap();
         simulated.crash();
         let write = OpenOptions { write: true, ..OpenOptions::default() };
-        let file = SegmentDataFile::open(&disk, Path::new("/log"), 0, write).unwrap();
+        let file = open(&disk, write);
         // The WAL's bytes were not synced here, so only lengths are compared.
-        assert_eq!((file.len().unwrap(), file.wal_bytes()), (150, [(1, 50), (2, 50)].into()));
+        assert_eq!((file.len().unwrap(), file.extents_and_links().1), (150, [1, 2].into()));
         file.set_len(100).unwrap();
         simulated.crash();
-        let file = SegmentDataFile::open(&disk, Path::new("/log"), 0, write).unwrap();
-        assert_eq!(file.wal_bytes(), [(1, 50)].into());
+        let file = open(&disk, write);
+        assert_eq!(file.extents_and_links().0.len(), 1);
         let mut local = [0; 40];
         file.read_exact_at(&mut local, 0).unwrap();
         assert_eq!(local, expected[..40]);
@@ -122,7 +138,7 @@ fn append_in_wal(
         .unwrap();
     disk.sync_dir(Path::new("/wal")).unwrap();
     let location = WalBatchLocation { file: number, path, offset: 0 };
-    file.append_extent(position, bytes.len(), *bytes.first_chunk().unwrap(), &location).unwrap()
+    link_and_append(file, position, bytes, &location)
 }
 
 #[test]
@@ -140,7 +156,7 @@ fn extent_with_lost_link_does_not_shadow_later_appends() {
         file.table().unwrap().sync_data().unwrap();
         simulated.crash();
         let write = OpenOptions { write: true, ..OpenOptions::default() };
-        let file = SegmentDataFile::open(&disk, Path::new("/log"), 0, write).unwrap();
+        let file = open(&disk, write);
         lost += usize::from(file.len().unwrap() == 150);
         file.set_len(150).unwrap();
         // The WAL wrote the batch again, to a different file.
@@ -151,23 +167,6 @@ fn extent_with_lost_link_does_not_shadow_later_appends() {
         assert_eq!(expected.len(), 150);
     }
     assert!(lost > 0, "at least one seed should lose the link");
-}
-
-#[test]
-fn copied_wal_file_accepts_no_new_extents() {
-    let disk: Arc<dyn Disk> = Arc::new(FaultyDisk::new(1));
-    let (file, _) = file_with_extents(&disk);
-    assert!(append_in_wal(&disk, &file, 3, 150, &[3; 30]));
-    file.copy_from_wal(3).unwrap();
-    assert!(
-        !append_in_wal(&disk, &file, 3, 180, &[4; 30]),
-        "the extent should be rejected because it would be lost with the link"
-    );
-    file.write_at(&[4; 30], 180).unwrap();
-    assert!(append_in_wal(&disk, &file, 4, 210, &[5; 30]));
-    let mut read = [0; 90];
-    file.read_exact_at(&mut read, 150).unwrap();
-    assert_eq!(read, *[[3; 30], [4; 30], [5; 30]].as_flattened());
 }
 
 #[test]
@@ -188,29 +187,4 @@ fn write_that_overlaps_a_sync_is_covered_by_the_next_sync() {
     file.write_at(b"late", 150).unwrap();
     file.sync_data().unwrap();
     assert_eq!(*syncs.lock().unwrap(), 1);
-}
-
-#[test]
-fn copy_on_full_disk_keeps_the_wal_link() {
-    let simulated = FaultyDisk::new(1);
-    let disk: Arc<dyn Disk> = Arc::new(simulated.clone());
-    let (file, expected) = file_with_extents(&disk);
-    simulated.set_hook(|op| match op.kind {
-        OpKind::Write => FaultAction::Full,
-        _ => FaultAction::Proceed,
-    });
-    assert!(!file.copy_from_wal(1).unwrap());
-    assert_all_ranges_match(&file, &expected);
-    simulated.clear_hook();
-    let file = SegmentDataFile::open(
-        &disk,
-        Path::new("/log"),
-        0,
-        OpenOptions { write: true, ..OpenOptions::default() },
-    );
-    let file = file.unwrap();
-    assert_eq!(file.wal_bytes(), [(1, 50), (2, 50)].into());
-    assert!(file.copy_from_wal(1).unwrap());
-    assert_eq!(file.wal_bytes(), [(2, 50)].into());
-    assert_all_ranges_match(&file, &expected);
 }

@@ -1,6 +1,7 @@
 //! Test helpers: a log under test, and a minimal model of it (a vector of stamped batches).
 
 use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -9,14 +10,12 @@ use disk::faulty::FaultyDisk;
 use disk::framed_file::{FramedFileError, read_framed, write_framed};
 use disk::{Disk, DiskError, OpenOptions};
 use partition_log::{
-    AppendTimeRange, LogConfig, LogError, LogRecoveryReport, LogStateSnapshot, PartitionLog, ReadOutcome,
-    RemoteSegment, TieringChange, WalBatchLocation,
+    AppendTimeRange, HolePunchOutcome, HolePunchScope, LogConfig, LogError, LogRecoveryReport,
+    LogStateSnapshot, PartitionLog, ReadOutcome, RemoteSegment, TieringChange, WalBatchLocation,
 };
 use wire::ids::{LeaderEpoch, Offset};
 use wire::record::{BatchHeader, Compression, RecordBatchBuilder, stamp};
 
-/// A WAL file is released when segments reference fewer bytes of it than this: about two of five batches.
-const SPARSE_FILE_BYTES: u64 = 500;
 pub(crate) const STATE_MAGIC: [u8; 8] = *b"TESTSTAT";
 
 /// Describes a batch to append: its leader epoch, record timestamps and value length in bytes.
@@ -132,7 +131,8 @@ impl FakeWal {
             self.batches_in_newest = 0;
         }
         let path = self.files.last().unwrap().clone();
-        let offset = (self.batches_in_newest * WAL_SLOT_BYTES + 7) as u64;
+        // The first slot stands for the header.
+        let offset = ((1 + self.batches_in_newest) * WAL_SLOT_BYTES + 7) as u64;
         self.batches_in_newest += 1;
         let file = disk.open(&path, options)?;
         file.write_at(batch, offset)?;
@@ -147,7 +147,7 @@ impl FakeWal {
             let path = &self.files[self.released_files];
             if disk.link_count(path)? == 1 {
                 let file = disk.open(path, OpenOptions { write: true, ..OpenOptions::default() })?;
-                file.write_at(&[0xee; WAL_SLOT_BYTES * WAL_SLOTS_PER_FILE], 0)?;
+                file.write_at(&[0xee; WAL_SLOT_BYTES * (1 + WAL_SLOTS_PER_FILE)], 0)?;
                 file.sync_data()?;
             }
             disk.remove(path)?;
@@ -232,10 +232,20 @@ impl LogTestHarness {
             // The previous state may also be restored, so everything appended since then must remain
             // available.
             let released_files = wal.borrow_mut().release(&self.disk)?;
-            let sparse = self.config.wal_usage.sparse_files(released_files, SPARSE_FILE_BYTES);
-            sparse.into_iter().try_for_each(|file| log.reader().copy_from_wal(file))?;
+            self.config.wal_files.mark_released_below(released_files);
+            // The extents in every third file are copied, and the other files get holes.
+            self.punch_holes(HolePunchScope::AllBytes { writes_stamp: true })?;
+            log.reader().copy_from_wal(&(2..released_files).step_by(3).collect(), u64::MAX)?;
         }
         Ok(())
+    }
+
+    /// Punches holes into the released WAL files as the broker does, and returns the outcome for each linked one.
+    pub(crate) fn punch_holes(&self, scope: HolePunchScope) -> Result<Vec<HolePunchOutcome>, DiskError> {
+        let wal_files = &self.config.wal_files;
+        wal_files.segments().iter().for_each(|segment| drop(segment.load()));
+        let files: BTreeSet<u64> = wal_files.next_linked(0..u64::MAX, 1_000, |_| true);
+        wal_files.collect_references(&files)?.iter().map(|file| file.punch_holes(&self.disk, scope)).collect()
     }
 }
 

@@ -225,7 +225,11 @@ fn apply_batches(
             continue;
         }
         match apply(inner, batch_index, batch, copy.as_ref()) {
-            Ok(outcome) => outcomes.push(outcome),
+            Ok(outcome) => {
+                // A small gap between two extents is not erased, so it must not hold the copy of another segment's batch.
+                copy = copy.filter(|_| matches!(outcome, BatchOutcome::Appended { .. }));
+                outcomes.push(outcome);
+            }
             Err(error) => {
                 inner.partial = (!outcomes.is_empty()).then_some(PartiallyAppliedEntry { from, outcomes });
                 return Err(error.into());

@@ -298,6 +298,8 @@ pub(crate) struct ReplicaLog {
     pub learner_disk_full: LearnerDiskFullTracker,
     /// The segments that other replicas are copying.
     pub snapshot_pins: SnapshotPins,
+    /// True from the offer of a snapshot until its installation has ended.
+    pub is_receiving_snapshot: AtomicBool,
     /// The newest state on disk.
     durable: Mutex<Option<Arc<ReplicaStateManifest>>>,
     /// Held while the replica's files and checkpoint are updated.
@@ -335,6 +337,7 @@ impl ReplicaLog {
             rewrite: tokio::sync::Mutex::default(),
             snapshot_pins: SnapshotPins::default(),
             divergence: std::sync::OnceLock::new(),
+            is_receiving_snapshot: AtomicBool::new(false),
             files: Arc::default(),
             env,
         };
@@ -453,7 +456,8 @@ impl ReplicaLog {
     /// reference.
     pub(crate) fn record_state_file(&self, newest: (u64, u64)) -> Vec<(u64, u64)> {
         let mut files = locked(&self.state_files);
-        files.retain(|(index, _)| *index != newest.0);
+        // A flush without a new entry has overwritten the file, so both checkpoints now reference the new content.
+        files.iter_mut().filter(|(index, _)| *index == newest.0).for_each(|file| *file = newest);
         files.push(newest);
         assert!(files.is_sorted(), "state files must be recorded in index order");
         let excess = files.len().saturating_sub(2);
@@ -546,7 +550,12 @@ pub(crate) fn report_stored(probe: &ReplicaEventReporter, log: &PartitionLog, fr
     // Unreadable records are reported to the consumers that read them.
     let Ok(ReadOutcome::Data(batches)) = log.reader().read(from, end, usize::MAX, false) else { return };
     for batch in batches {
-        let Ok(header) = BatchHeader::parse(&batch) else { continue };
+        // A replica may have removed the deleted records from the batch that contains the log start.
+        let Some(header) =
+            BatchHeader::parse(&batch).ok().filter(|header| header.base_offset >= log.log_start().0)
+        else {
+            continue;
+        };
         let (base, digest) = (header.base_offset, crc32c::crc32c(&batch));
         let next = header.next_offset().0;
         probe.emit(|of| InternalBrokerEvent::Stored { replica: of, base, next, digest, read_back });

@@ -37,7 +37,7 @@ use crate::partition::manager_context::{PartitionManagerContext, RetiredReplica}
 use crate::partition::replica::Replica;
 use crate::partition::storage::log_config::{local_retention, log_config};
 
-/// Maximum number of replicas opened and initialized concurrently. They mostly wait for disk I/O.
+/// Maximum number of replicas opened or removed concurrently. They mostly wait for disk I/O.
 const MAX_CONCURRENT_OPENS: usize = 32;
 /// Each batch takes up to this many of the newest changed groups, plus up to this many from the backlog.
 const BATCH_SIZE: usize = 128;
@@ -70,7 +70,7 @@ pub(crate) async fn run(shared: Arc<PartitionManagerContext>, stop: Cancellation
     let mut images = shared.metadata.watch_topology();
     // Replicas apply entries as soon as they are opened, so the free disk space must be known first.
     shared.disk_guard.refresh().await;
-    shared.detect_hard_links().await;
+    shared.detect_links_and_holes().await;
     retired_replica_cleanup::find_retired(&shared).await;
     let mut reconciler = ReplicaReconcilerState::default();
     loop {
@@ -196,13 +196,20 @@ async fn reconcile_groups(
         if unclean_recovery::keep_returned_replica(shared, image, *group).await {
             desired.remove(group);
         }
-        remove_obsolete(shared, image, *group, desired.get(group)).await;
+    }
+    // Each removal waits for two syncs, which concurrent ones share.
+    futures::stream::iter(groups.clone())
+        .for_each_concurrent(MAX_CONCURRENT_OPENS, |group| {
+            remove_obsolete(shared, image, group, desired.get(&group))
+        })
+        .await;
+    for group in &groups {
         if !desired.contains_key(group) && shared.replicas.get_by_group(*group).is_none() {
             // No successful open will follow and clear the failure of a purged or reassigned replica.
             locked(&shared.failures).remove(group);
         }
     }
-    retired_replica_cleanup::remove_files(shared, image).await;
+    retired_replica_cleanup::schedule_removal(shared, image).await;
     let locals: Vec<DesiredLocalReplica> = desired.values().cloned().collect();
     let mut running = futures::stream::iter(locals.into_iter().map(|local| reconcile_replica(shared, local)))
         .buffer_unordered(MAX_CONCURRENT_OPENS);

@@ -10,9 +10,12 @@
 
 use std::io;
 use std::path::Path;
+use std::sync::Arc;
 
 use disk::{Disk, DiskError, OpenOptions, locked};
+use partition_log::LinkedWalFiles;
 use raft_store::{data_dir_layout, quarantine_replica};
+use tokio_util::sync::CancellationToken;
 use wire::ids::{RaftGroupId, ReplicaId, TopicId};
 
 use super::replica_quarantine::{needs_quarantine, save_unflushed_batches};
@@ -20,7 +23,7 @@ use crate::metadata::image::MetadataImage;
 use crate::partition::manager_context::{PartitionManagerContext, RetiredReplica};
 use crate::runtime::format_error_chain;
 
-/// Permanently deletes a replica from the WAL. [`remove_files`] deletes its files later.
+/// Permanently deletes a replica from the WAL. [`schedule_removal`] has its files deleted later.
 pub(crate) async fn retire(shared: &PartitionManagerContext, retired: RetiredReplica) -> io::Result<()> {
     let unopened = locked(&shared.scrub.unopened).remove(&retired.group);
     if let Some(log) = unopened {
@@ -48,35 +51,56 @@ pub(crate) async fn retire(shared: &PartitionManagerContext, retired: RetiredRep
     Ok(())
 }
 
-/// Removes the files of the retired replicas that the image allows to be removed.
-pub(crate) async fn remove_files(shared: &PartitionManagerContext, image: &MetadataImage) {
+/// Quarantines the retired replicas that the image allows to be removed, or hands them to [`run`]. A deletion takes
+/// time in proportion to the data, and must not hold up the opening of other replicas.
+pub(crate) async fn schedule_removal(shared: &PartitionManagerContext, image: &MetadataImage) {
     let is_removable =
         |retired: &RetiredReplica| image.may_remove(retired.topic, retired.group, retired.replica);
     let removable: Vec<RetiredReplica> =
         locked(&shared.retired).extract_if(.., |retired| is_removable(retired)).collect();
     for retired in removable {
-        let (disk, root) = (shared.env.disk.clone(), shared.root.clone());
-        let is_quarantined = needs_quarantine(shared, image, retired);
-        let result = shared
-            .env
-            .io
-            .run(move || remove_replica_files(disk.as_ref(), &root, retired, is_quarantined))
-            .await;
-        shared.tasks.failures().record_until_success(
-            "deleting the files of a removed replica",
-            retired.group,
-            &result.as_ref().map_err(|error| format_error_chain(error)),
-        );
-        match result {
-            Ok(()) if is_quarantined => {}
-            Ok(()) => {
-                tracing::info!(raft_group = %retired.group, replica = %retired.replica, "deleted replica files")
+        if needs_quarantine(shared, image, retired) {
+            remove_files(shared, retired, true).await;
+        } else {
+            locked(&shared.obsolete_replicas).push_back(retired);
+            shared.obsolete_replica_added.notify_one();
+        }
+    }
+}
+
+/// Deletes the files of obsolete replicas until `stop` is cancelled. The next start finds the rest by their markers.
+pub(crate) async fn run(shared: Arc<PartitionManagerContext>, stop: CancellationToken) {
+    while !stop.is_cancelled() {
+        let next = locked(&shared.obsolete_replicas).front().copied();
+        match next {
+            Some(retired) => {
+                remove_files(&shared, retired, false).await;
+                locked(&shared.obsolete_replicas).pop_front();
             }
-            Err(error) => {
-                shared.env.fatal.stop_on_failed_sync(&error);
-                tracing::warn!(raft_group = %retired.group, %error, "failed to delete replica files, will retry");
-                locked(&shared.retired).push(retired);
-            }
+            None => _ = stop.run_until_cancelled(shared.obsolete_replica_added.notified()).await,
+        }
+    }
+}
+
+/// After a failure, a later [`schedule_removal`] finds the replica again.
+async fn remove_files(shared: &PartitionManagerContext, retired: RetiredReplica, is_quarantined: bool) {
+    let (disk, root, wal_files) = (shared.env.disk.clone(), shared.root.clone(), shared.wal_files.clone());
+    let remove = move || remove_replica_files(disk.as_ref(), &wal_files, &root, retired, is_quarantined);
+    let result = shared.env.io.run(remove).await;
+    shared.tasks.failures().record_until_success(
+        "deleting the files of a removed replica",
+        retired.group,
+        &result.as_ref().map_err(|error| format_error_chain(error)),
+    );
+    match result {
+        Ok(()) if is_quarantined => {}
+        Ok(()) => {
+            tracing::info!(raft_group = %retired.group, replica = %retired.replica, "deleted replica files")
+        }
+        Err(error) => {
+            shared.env.fatal.stop_on_failed_sync(&error);
+            tracing::warn!(raft_group = %retired.group, %error, "failed to delete replica files, will retry");
+            locked(&shared.retired).push(retired);
         }
     }
 }
@@ -112,6 +136,7 @@ fn write_marker(disk: &dyn Disk, root: &Path, retired: RetiredReplica) -> Result
 
 fn remove_replica_files(
     disk: &dyn Disk,
+    wal_files: &LinkedWalFiles,
     root: &Path,
     retired: RetiredReplica,
     is_quarantined: bool,
@@ -126,7 +151,7 @@ fn remove_replica_files(
             "quarantined a replica that the cluster has excluded; it may have records that the partition lost"
         );
     } else {
-        disk.remove_dir_all(&dir)?;
+        wal_files.remove_dir(disk, &dir)?;
     }
     disk.sync_dir(shard)?;
     match disk.remove(&data_dir_layout::retired_marker(

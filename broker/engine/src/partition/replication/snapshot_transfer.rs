@@ -10,6 +10,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -133,6 +134,7 @@ impl SnapshotExchange for ReplicaSnapshotTransfer {
             abandoned: self.stop.child_token(),
         };
         *locked(&self.download) = download.abandoned.clone();
+        self.log.is_receiving_snapshot.store(true, Ordering::SeqCst);
         let (log, manifests) = (self.log.clone(), self.manifests.clone());
         let reused_segments = self.reused_segments.clone();
         async move {
@@ -164,6 +166,7 @@ impl SnapshotExchange for ReplicaSnapshotTransfer {
 
     fn end_receive(&self) {
         locked(&self.reused_segments).clear();
+        self.log.is_receiving_snapshot.store(false, Ordering::SeqCst);
     }
 
     fn abandon_receive(&self) {

@@ -1,24 +1,19 @@
 //! Reads offset ranges from the copies of a partition: this replica, the other replicas and remote storage.
 
 use std::ops::Range;
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
 use partition_log::{LogError, SegmentInfo, StoredRange};
-use prost::Message as _;
 use wire::ids::{Offset, TopicIdPartition};
 use wire::record::BatchHeader;
 
 use super::pass::ScrubError;
-use super::peer_messages::{REPLICA_READ_SERVICE, ReplicaReadRequest, ReplicaReadResponse};
-use super::peer_service::{READ_BYTES, read_replica};
+use super::peer_messages::{ReplicaReadRequest, ReplicaReadResponse};
+use super::peer_service::{READ_BYTES, call_replica, read_replica};
 use super::scrubber::ReplicaScrubber;
 use crate::metadata::image::Replica as AssignedReplica;
 use crate::partition::lifecycle::corrupt_replica_replacement::has_isr_majority_without;
-use crate::raft::PeerLiveness;
-
-const READ_TIMEOUT: Duration = Duration::from_secs(15);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum RecordSource {
@@ -64,24 +59,8 @@ impl ReplicaScrubber<'_> {
         peer: AssignedReplica,
         request: ReplicaReadRequest,
     ) -> Result<ReplicaReadResponse, String> {
-        let (peers, broker) = (self.shared.groups.peers(), peer.broker);
-        if peers.liveness(broker) == PeerLiveness::Dead {
-            return Err(format!("broker {broker} is down"));
-        }
-        let request = ReplicaReadRequest {
-            group: self.log.group().0,
-            from_replica: self.log.env.identity.replica.0,
-            to_replica: peer.id.0,
-            is_damaged: self.log.is_damaged(),
-            ..request
-        };
-        let call =
-            peers.call_bulk(broker, REPLICA_READ_SERVICE, request.encode_to_vec().into(), READ_TIMEOUT);
-        let body = self.pass.wait(Box::pin(call)).await.map_err(|_| "the scrub was stopped")?;
-        let body = body.map_err(|error| format!("the replica on broker {broker} cannot be read: {error}"))?;
-        let response = ReplicaReadResponse::decode(body).map_err(|error| error.to_string())?;
-        self.log.damage.record_peer(peer.id, response.is_damaged);
-        Ok(response)
+        let call = Box::pin(call_replica(self.shared, &self.log, peer, request));
+        self.pass.wait(call).await.map_err(|_| "the scrub was stopped")?
     }
 
     /// Exchanges with the other replicas which of them are damaged, so that the leadership moves to an intact one.

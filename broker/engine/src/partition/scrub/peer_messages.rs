@@ -32,6 +32,9 @@ pub(super) struct ReplicaReadRequest {
     /// An offset in each remote object that the sender has found damaged.
     #[prost(uint64, repeated, tag = "8")]
     pub remote_suspects: Vec<u64>,
+    /// Asks the leader of a work topic to remove its settled records first, which the sender is about to erase.
+    #[prost(bool, tag = "9")]
+    pub removes_settled_records: bool,
 }
 
 /// The CRC-32C of the first `len` bytes of a segment.

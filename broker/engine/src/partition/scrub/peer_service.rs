@@ -1,6 +1,7 @@
-//! Serves the records of this broker's replicas to the scrubs and repairs of the other replicas.
+//! Serves the records of this broker's replicas to the scrubs, repairs and erasures of the other replicas.
 
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -11,16 +12,19 @@ use wire::record::BATCH_HEADER_LEN;
 
 use super::peer_messages::{CompactionStage, REPLICA_READ_SERVICE, ReplicaReadRequest, ReplicaReadResponse};
 use super::progress_file;
+use crate::metadata::image::Replica as AssignedReplica;
 use crate::partition::apply::replica_log::ReplicaLog;
 use crate::partition::manager_context::PartitionManagerContext;
+use crate::partition::storage::retention;
 use crate::queue::SCHEDULE_QUEUE_ID;
-use crate::raft::{Hello, PeerService};
+use crate::raft::{Hello, PeerLiveness, PeerService};
 use crate::runtime::format_error_chain;
 
 /// The size of the batches in one response, unless a single batch is larger.
 pub(super) const READ_BYTES: usize = 1 << 20;
 /// How much longer than the sender's a segment may be for its checksum to be compared.
 const MAX_SUFFIX_BYTES: u64 = 256 << 20;
+const READ_TIMEOUT: Duration = Duration::from_secs(15);
 
 struct ReplicaReadService(Weak<PartitionManagerContext>);
 
@@ -58,9 +62,50 @@ impl PeerService for ReplicaReadService {
                 // The sender may now be able to lead.
                 shared.groups.activate(group);
             }
+            if let Some(replica) =
+                shared.replicas.get_by_group(group).filter(|_| request.removes_settled_records)
+            {
+                retention::remove_settled_records(&replica).await;
+            }
             Ok(read_replica(&shared, log, request).await?.encode_to_vec().into())
         })
     }
+}
+
+/// Sends a request to another replica of the partition of `log`.
+pub(super) async fn call_replica(
+    shared: &PartitionManagerContext,
+    log: &ReplicaLog,
+    peer: AssignedReplica,
+    request: ReplicaReadRequest,
+) -> Result<ReplicaReadResponse, String> {
+    let (peers, broker) = (shared.groups.peers(), peer.broker);
+    if peers.liveness(broker) == PeerLiveness::Dead {
+        return Err(format!("broker {broker} is down"));
+    }
+    let request = ReplicaReadRequest {
+        group: log.group().0,
+        from_replica: log.env.identity.replica.0,
+        to_replica: peer.id.0,
+        is_damaged: log.is_damaged(),
+        ..request
+    };
+    let body =
+        peers.call_bulk(broker, REPLICA_READ_SERVICE, request.encode_to_vec().into(), READ_TIMEOUT).await;
+    let body = body.map_err(|error| format!("the replica on broker {broker} cannot be read: {error}"))?;
+    let response = ReplicaReadResponse::decode(body).map_err(|error| error.to_string())?;
+    log.damage.record_peer(peer.id, response.is_damaged);
+    Ok(response)
+}
+
+/// Has the leader remove the settled records of a work topic, and returns the index up to which it has applied entries.
+pub(crate) async fn request_removals(
+    shared: &PartitionManagerContext,
+    log: &ReplicaLog,
+    leader: AssignedReplica,
+) -> Result<u64, String> {
+    let request = ReplicaReadRequest { removes_settled_records: true, ..ReplicaReadRequest::default() };
+    Ok(call_replica(shared, log, leader, request).await?.applied_index)
 }
 
 /// Executes a request on a local log.

@@ -85,11 +85,11 @@ impl ReplicaScrubber<'_> {
                 });
             }
             let rebuild = self.write(rebuild, SegmentRebuild::seal).await?;
-            let (is_compacted, matches) = (
-                ranges.is_compacted || segment.base < self.log.lock().compaction.target.end,
-                rebuild.matches_original(),
-            );
-            if goal == RepairGoal::Restore && !is_compacted && matches == Some(false) {
+            let is_compacted = ranges.is_compacted || segment.base < self.log.lock().compaction.target.end;
+            let matches = rebuild.matches_original();
+            // Each replica removes the deleted records from its first batch at another time.
+            let may_differ = is_compacted || segment.base < self.reader.log_start();
+            if goal == RepairGoal::Restore && !may_differ && matches == Some(false) {
                 // One of the copies has valid but wrong batches, and does not know that yet.
                 sources.rotate_left(1);
                 rotations += 1;

@@ -63,8 +63,6 @@ const MAX_DELAY_FACTOR: u32 = 16;
 /// One replica per worker thread is flushed concurrently, and at least this many, which lets the filesystem
 /// journal combine several of them into one commit.
 const MIN_FLUSH_CONCURRENCY: usize = 8;
-/// Maximum number of WAL files freed after one flush. Up to half the size of each has to be copied.
-const MAX_WAL_FILES_FREED: usize = 4;
 /// Timeout for acquiring a replica's file lock.
 const FILE_LOCK_TIMEOUT: Duration = Duration::from_millis(100);
 /// How long to wait for Raft to pick up the flushed state as its snapshot. After a timeout, the next flush
@@ -165,8 +163,7 @@ pub(crate) async fn run(shared: Arc<PartitionManagerContext>, stop: Cancellation
         }
         update_disk_pressure(&shared).await;
         let scope = match shared.disk_guard.space_state() {
-            // On a full disk, the WAL can gain space only by reusing files that it no longer needs.
-            _ if under_pressure || shared.wal.pressure().disk_full => FlushScope::Everything,
+            _ if needs_wal_space(&shared.wal) => FlushScope::Everything,
             DiskSpaceState::Ample => FlushScope::Due,
             // Space is needed urgently, and a flush deletes expired segments.
             DiskSpaceState::Low | DiskSpaceState::Refusing | DiskSpaceState::Critical => FlushScope::Dirty,
@@ -190,35 +187,42 @@ async fn flush_and_release(
     replicas: Vec<Arc<Replica>>,
     scope: FlushScope,
 ) -> Result<(), String> {
+    let (wal, active_file) = (&shared.wal, *shared.wal.live_files().end());
     flush_replicas(shared, replicas, scope).await?;
-    let wal = &shared.wal;
-    if wal_usage_exceeds(wal, WAL_PRESSURE_PERCENT) {
-        let is_pinned = || !wal.pressure().oldest_groups.is_empty();
-        let result = release_purged_files(is_pinned, || wal.checkpoint(Vec::new())).await;
-        // After resource exhaustion, the next flush retries the checkpoint and reports a lasting failure.
-        if let Some(error) = result.err().filter(|error| !error.is_resource_exhausted()) {
-            return Err(format!("checkpoint failed: {}", format_error_chain(&error)));
-        }
+    if scope != FlushScope::Everything || !needs_wal_space(wal) {
+        return Ok(());
     }
-    free_sparse_wal_files(shared).await
+    let is_pinned = || !wal.pressure().oldest_groups.is_empty();
+    let relocate = || wal.relocate_stalled_groups(active_file);
+    match release_purged_files(is_pinned, relocate, || wal.checkpoint(Vec::new())).await {
+        // After resource exhaustion, the next flush retries the checkpoint and reports a lasting failure.
+        Err(error) if !error.is_resource_exhausted() => {
+            Err(format!("checkpoint failed: {}", format_error_chain(&error)))
+        }
+        _ => Ok(()),
+    }
 }
 
-/// Writes the checkpoints that release purged WAL files, unless the oldest file stays pinned by a group.
+/// Writes the checkpoints that release purged WAL files. If the oldest file stays pinned, the groups that the flush
+/// could not help are relocated first.
 ///
 /// A file is released only when both retained checkpoints are newer than the purge. Leaving them to the next
 /// flushes would limit the write rate to one WAL per three ticks. Flushing again at once would purge entries
 /// that healthy followers are about to receive.
-async fn release_purged_files<T, E, F: Future<Output = Result<T, E>>>(
+async fn release_purged_files<T, E, F: Future<Output = Result<T, E>>, R: Future<Output = Result<u64, E>>>(
     is_pinned: impl Fn() -> bool,
+    relocate: impl FnOnce() -> R,
     checkpoint: impl Fn() -> F,
 ) -> Result<(), E> {
     for _ in 0..MAX_PURGE_POLLS {
         sleep(PURGE_POLL_INTERVAL).await;
         if !is_pinned() {
-            checkpoint().await?;
-            checkpoint().await?;
             break;
         }
+    }
+    if !is_pinned() || relocate().await? > 0 {
+        checkpoint().await?;
+        checkpoint().await?;
     }
     Ok(())
 }
@@ -236,6 +240,11 @@ async fn update_disk_pressure(shared: &PartitionManagerContext) {
         tracing::warn!(%error, "failed to release spare write-ahead log files");
     }
     shared.wal.retry_file_creation();
+}
+
+/// On a full disk, the WAL can gain space only by reusing files that it no longer needs.
+fn needs_wal_space(wal: &Wal) -> bool {
+    wal_usage_exceeds(wal, WAL_PRESSURE_PERCENT) || wal.pressure().disk_full
 }
 
 /// True if more than this percentage of the WAL's limit is in use.
@@ -297,8 +306,11 @@ fn select_replicas(
                 inner.log.producers().encoded_bytes() + inner.transactions.estimated_bytes() + list_bytes,
             )
         };
-        let is_due =
-            |unflushed| schedule.is_due(group, unflushed, state_bytes, now) || pinning_wal.contains(&group.0);
+        let is_due = |unflushed| {
+            schedule.is_due(group, unflushed, state_bytes, now)
+                || pinning_wal.contains(&group.0)
+                || replica.core().log.reader().has_deletable_segments()
+        };
         unflushed.is_some_and(|unflushed| scope != FlushScope::Due || is_due(unflushed))
     });
     replicas
@@ -413,53 +425,6 @@ async fn finish_flush(shared: &PartitionManagerContext, flushed: FlushedReplica)
     replica
 }
 
-/// Copies segment data out of WAL files that are less than half used, then releases those files. This bounds
-/// disk usage to twice the size of the logs.
-async fn free_sparse_wal_files(shared: &Arc<PartitionManagerContext>) -> Result<(), String> {
-    // WAL file usage is incomplete until all partitions have been opened.
-    if !shared.is_ready() {
-        return Ok(());
-    }
-    let wal = &shared.wal;
-    let sparse = shared.wal_usage.sparse_files(wal.oldest_existing_file(), wal.file_bytes() / 2);
-    let mut freed = 0;
-    // Process the files sequentially, so that each one frees its space before the next copy needs more.
-    for file in sparse {
-        freed += usize::from(free_wal_file(shared, file).await?);
-        if freed == MAX_WAL_FILES_FREED {
-            break;
-        }
-    }
-    Ok(())
-}
-
-/// Copies all segment data out of one WAL file. True if a segment released the file.
-async fn free_wal_file(shared: &Arc<PartitionManagerContext>, file: u64) -> Result<bool, String> {
-    let mut any_released = false;
-    for replica in shared.replicas.all_by_group() {
-        let log = &replica.core().log;
-        // If the lock is taken, a snapshot installation, a compaction step or another flush is using these
-        // files. A later pass retries.
-        let Ok(_files) = log.files.clone().try_lock_owned() else { continue };
-        let reader = log.reader();
-        if !shared.is_open(&replica) || !reader.uses_wal_file(file) {
-            continue;
-        }
-        let result =
-            shared.env.io.run(move || reader.copy_from_wal(file).map(|()| !reader.uses_wal_file(file))).await;
-        match result {
-            Err(error) if !error.is_resource_exhausted() => {
-                return Err(format!(
-                    "failed to copy segment data out of WAL file {file}: {}",
-                    format_error_chain(&error)
-                ));
-            }
-            released => any_released |= released.unwrap_or(false),
-        }
-    }
-    Ok(any_released)
-}
-
 /// Syncs the segments first, then writes the state file that references them.
 fn sync_and_write_state(
     log: &ReplicaLog,
@@ -567,7 +532,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn extra_checkpoints_are_written_only_if_they_can_release_a_file() {
-        for (pinned_ms, result, expected) in [(20, Ok(()), 2), (60_000, Ok(()), 0), (0, Err("disk full"), 1)]
+        for (pinned_ms, relocated, result, expected) in
+            [(20, 0, Ok(()), 2), (60_000, 0, Ok(()), 0), (60_000, 1, Ok(()), 2), (0, 0, Err("disk full"), 1)]
         {
             let (started, checkpoints) = (Instant::now(), std::cell::Cell::new(0));
             let is_pinned = || started.elapsed() < Duration::from_millis(pinned_ms);
@@ -575,7 +541,10 @@ mod tests {
                 checkpoints.set(checkpoints.get() + 1);
                 std::future::ready(result)
             };
-            assert_eq!(release_purged_files(is_pinned, checkpoint).await, result);
+            assert_eq!(
+                release_purged_files(is_pinned, || std::future::ready(Ok(relocated)), checkpoint).await,
+                result
+            );
             assert_eq!(checkpoints.get(), expected);
             assert!(started.elapsed() < WRITE_BACK_INTERVAL);
         }

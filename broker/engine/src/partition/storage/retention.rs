@@ -17,7 +17,7 @@ use wire::topic_name::{AUDIT, is_internal};
 
 use super::disk_guard::DiskSpaceState;
 use super::log_config::log_config;
-use super::schedule_compaction;
+use super::schedule_compaction::{self, ScheduleUsage};
 use crate::metadata::mirror::TopicRole;
 use crate::partition::apply::command::Command;
 use crate::partition::manager_context::PartitionManagerContext;
@@ -99,7 +99,34 @@ pub(crate) async fn enforce_retention(replica: &Replica) {
     if let Some(log_start) = retention_log_start(core, now_ms).filter(|_| !awaits_listing(replica)) {
         advance_log_start(replica, log_start).await;
     }
-    schedule_compaction::request_if_due(replica).await;
+    schedule_compaction::request_if(replica, ScheduleUsage::is_round_due).await;
+}
+
+/// Proposes to remove every settled record if `replica` leads a partition of a work topic, however few there are.
+pub(crate) async fn remove_settled_records(replica: &Replica) {
+    let core = replica.core();
+    let floor = {
+        let inner = core.log.lock();
+        let floor = inner.ack_states.floor().map(|floor| Offset(floor).min(inner.log.next_offset()));
+        floor.filter(|floor| *floor > inner.log.log_start())
+    };
+    if is_work_topic(core) && replica.is_leader() && !keeps_all_records(core) {
+        if let Some(floor) = floor {
+            advance_log_start(replica, floor).await;
+        }
+        schedule_compaction::request_if(replica, ScheduleUsage::has_acked_records).await;
+    }
+}
+
+/// The records of a work topic are deleted once every queue has settled them, regardless of age.
+fn is_work_topic(core: &SharedReplicaState) -> bool {
+    let name = core.topic_name.load();
+    is_internal(&name) && **name != AUDIT
+}
+
+/// A copy follows the log start of its source, and a detached topic may hold the only copy of its records.
+fn keeps_all_records(core: &SharedReplicaState) -> bool {
+    matches!(core.metadata.image().mirrors.role(core.topic), TopicRole::Copy | TopicRole::Detached)
 }
 
 /// Returns true while remote storage may have segments that a recovery or a restore has lost. Below the log start, they
@@ -173,12 +200,10 @@ async fn discard_remote_segments(replica: &Replica, revision: u64) {
 /// Returns the log start offset that retention requires, if it is above the current one.
 fn retention_log_start(core: &SharedReplicaState, now_ms: Option<i64>) -> Option<Offset> {
     let inner = core.log.lock();
-    // A copy follows the log start of its source, and a detached topic may hold the only copy of its records.
-    if matches!(core.metadata.image().mirrors.role(core.topic), TopicRole::Copy | TopicRole::Detached) {
+    if keeps_all_records(core) {
         return None;
     }
-    let name = core.topic_name.load();
-    if is_internal(&name) && **name != AUDIT {
+    if is_work_topic(core) {
         return settled_log_start(inner.ack_states.floor(), inner.log.log_start(), inner.log.next_offset());
     }
     // Never delete records of open transactions, because `read_committed` consumers have not seen them yet.
@@ -186,8 +211,7 @@ fn retention_log_start(core: &SharedReplicaState, now_ms: Option<i64>) -> Option
     target.map(|target| target.min(inner.stable_offset())).filter(|target| *target > inner.log.log_start())
 }
 
-/// Returns the new log start offset of an internal work topic. Its records are deleted once every queue has
-/// settled them, regardless of age.
+/// Returns the new log start offset of a work topic.
 fn settled_log_start(floor: Option<u64>, log_start: Offset, end: Offset) -> Option<Offset> {
     let floor = floor.map(Offset).filter(|floor| *floor > log_start)?;
     let should_advance = floor.0 - log_start.0 >= MIN_SETTLED_RECORDS || floor >= end;

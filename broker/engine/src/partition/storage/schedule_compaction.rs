@@ -17,16 +17,14 @@ use crate::partition::apply::replica_log::AppliedReplicaState;
 use crate::partition::replica::Replica;
 use crate::queue::SCHEDULE_QUEUE_ID;
 
-/// A smaller partition is not compacted.
+/// A smaller partition is compacted only for an erasure.
 const MIN_BYTES: u64 = 1 << 20;
 /// Limits the average rate at which rounds read the same pending records again.
 const REREAD_BYTES_PER_SECOND: u64 = 256 << 10;
-/// After this time, a round is due for any number of acknowledged records, which may be the large ones.
-const MAX_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 
 /// The stored records of a schedule partition.
 #[derive(Debug, Clone, Copy)]
-struct ScheduleUsage {
+pub(super) struct ScheduleUsage {
     pending_records: u64,
     /// Acknowledged records that no round has removed.
     acked_records: u64,
@@ -37,13 +35,16 @@ struct ScheduleUsage {
 }
 
 impl ScheduleUsage {
-    fn is_round_due(self) -> bool {
+    pub(super) fn has_acked_records(self) -> bool {
+        self.acked_records > 0
+    }
+
+    /// Returns true if a round frees enough space. Each erasure also requests one.
+    pub(super) fn is_round_due(self) -> bool {
         let is_half_acked = self.acked_records >= self.pending_records
             && self.since_last_round.as_secs() >= self.retained_bytes / REREAD_BYTES_PER_SECOND;
         let has_doubled = self.bytes / 2 >= self.retained_bytes;
-        self.acked_records > 0
-            && self.bytes >= MIN_BYTES
-            && (is_half_acked || has_doubled || self.since_last_round >= MAX_INTERVAL)
+        self.has_acked_records() && self.bytes >= MIN_BYTES && (is_half_acked || has_doubled)
     }
 }
 
@@ -68,13 +69,13 @@ impl AppliedReplicaState {
     }
 }
 
-/// Requests a round if `replica` leads a partition of the schedule topic in which one is due.
-pub(super) async fn request_if_due(replica: &Replica) {
+/// Requests a round if `replica` leads a partition of the schedule topic in which one `is_due`.
+pub(super) async fn request_if(replica: &Replica, is_due: fn(ScheduleUsage) -> bool) {
     let core = replica.core();
     let end = {
         let inner = core.log.lock();
         let is_running = inner.compaction.completed != inner.compaction.target;
-        if is_running || !inner.schedule_usage().is_some_and(ScheduleUsage::is_round_due) {
+        if is_running || !inner.schedule_usage().is_some_and(is_due) {
             return;
         }
         inner.stable_offset()

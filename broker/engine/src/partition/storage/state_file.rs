@@ -99,8 +99,8 @@ pub(crate) fn remove_old_files(log: &ReplicaLog, newest: &ReplicaStateManifest) 
         tracing::warn!(raft_group = %log.group(), error = %error, "failed to remove segments replaced by compaction");
         result = Err(format_error_chain(&error));
     }
-    if oldest.is_some_and(|(_, replacements)| log.reader().has_replaced_segments(replacements + 1)) {
-        // An idle replica would not be flushed again.
+    if log.reader().has_replaced_segments() {
+        // An idle replica would not be flushed again, but the older checkpoint or a reader still needs the segments.
         log.lock().record_unflushed(0);
     }
     result

@@ -11,6 +11,7 @@ mod key_index_lag;
 mod leader_transfers;
 mod lost_disk;
 mod lost_majority;
+mod removed_records;
 mod resource_exhaustion;
 mod rolled_back_disk;
 mod scripted_store;

@@ -20,6 +20,7 @@ use crate::metadata::feature_level;
 use crate::metadata::image::Replica as AssignedReplica;
 use crate::metadata::topic::config::TopicConfig;
 use crate::partition::FindingState::{self, Diverged, Lost, Repaired, Skipped, Waiting};
+use crate::partition::apply::command::Command as PartitionCommand;
 use crate::partition::apply::command_effects::with_other_timestamp;
 use crate::partition::{OffsetSpan, ScrubFinding, ScrubOptions};
 
@@ -257,6 +258,34 @@ async fn segment_that_is_damaged_on_every_replica_is_assembled_from_the_intact_b
     assert_eq!(cluster.scrub(2).await, []);
     cluster.assert_healed(expected_values(0..130)).await;
     assert!(cluster.replicas() == before && !cluster.disks[0].exists(&damaged_file));
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn first_segment_is_repaired_from_replicas_that_have_rewritten_it_at_another_log_start() {
+    let cluster = Cluster::start().await;
+    for (log_start, rewriters) in [(10, 0..3), (15, 1..3)] {
+        let body = PartitionCommand::SetLogStart { time_ms: 0, log_start: Offset(log_start) }.encode();
+        let leader = wait_for_leader(&cluster.brokers).await.replica().unwrap();
+        leader.propose_entry(&body, super::harness::test_deadline()).await.unwrap();
+        for broker in &cluster.brokers[rewriters] {
+            let log = broker.replica().unwrap().core().log.clone();
+            wait_until("the log start has moved", || log.log_start().0 == log_start).await;
+            let _files = log.files.lock().await;
+            let mut removal = log.lock().log.start_prefix_removal().unwrap().unwrap();
+            while removal.step().unwrap().is_some() {}
+        }
+    }
+    assert_eq!(cluster.scrub(0).await, []);
+    assert!(cluster.disks[0].flip_bit(&cluster.file(0, 15), batch(10, 10, None).1.len() as u64 - 3, 0));
+    assert_eq!(cluster.scrub(0).await, one(Repaired, "15-19"));
+    for broker in 0..3 {
+        assert_eq!(cluster.scrub(broker).await, []);
+        assert_eq!(
+            values(&read_all(&cluster.brokers[broker].replica().unwrap()).await),
+            expected_values(15..120)
+        );
+    }
     cluster.stop().await;
 }
 

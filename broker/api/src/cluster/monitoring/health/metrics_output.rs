@@ -33,6 +33,8 @@ impl Api {
         metrics.disk_free_bytes.set(detail("disk", "free_bytes"));
         metrics.disk_total_bytes.set(detail("disk", "total_bytes"));
         metrics.segment_wal_bytes.set(detail("partition_logs", "wal_bytes"));
+        let erased_until_ms = self.access.deps().partitions.erased_until_ms();
+        metrics.erased_until_timestamp_seconds.set(erased_until_ms.unwrap_or(0) / 1000);
         metrics.raft_groups.set(detail("raft_groups", "groups"));
         metrics.raft_leaders.set(detail("raft_groups", "leaders"));
         metrics.raft_apply_lag.set(detail("raft_groups", "apply_lag"));
