@@ -34,6 +34,8 @@ class IsolatedCluster(Cluster):
             "node.worker_threads": "1",
             "cluster.rebalance": "false",
             "storage.wal_file_bytes": "32MiB",
+            # Segments then link to the workload's large records.
+            "storage.write_once_bytes": "4KiB",
             "storage.key_index_cache_bytes": "1KiB",
             **SLOW_FAILURE_DETECTION,
             "remote_storage.url": "file:///proc/self/cwd/remote",

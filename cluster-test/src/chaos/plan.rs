@@ -283,6 +283,7 @@ fn broker_settings(brokers: u32, sampler: &FaultParameterSampler<'_>) -> BTreeMa
         ("storage.segment_bytes", sampler.one_of(&["64KiB", "1MiB", "64MiB"])),
         ("storage.flush_interval_ms", sampler.one_of(&["50ms", "200ms", "1s"])),
         ("storage.write_once_bytes", sampler.one_of(&["0", "0", "16KiB"])),
+        ("storage.max_erasure_delay_ms", "30s"),
         ("limits.tail_cache_bytes", "8MiB"),
     ]
     .map(|(key, value)| (key.to_owned(), value.to_owned()))

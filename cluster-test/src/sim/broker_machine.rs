@@ -2,7 +2,7 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
@@ -110,6 +110,7 @@ pub(super) struct SimBrokerMachine {
     pub(super) name: String,
     /// The machine's disk.
     pub(super) disk: FaultyDisk,
+    pub(super) has_process: Arc<AtomicBool>,
     /// Makes the disk hang.
     pub(super) disk_pause: PauseSwitch,
     /// Stops the process, like SIGSTOP.
@@ -161,6 +162,8 @@ impl SimBrokerMachine {
             mirrors: Weak::new(),
         };
         let disk = FaultyDisk::new(seed);
+        let has_process = Arc::<AtomicBool>::default();
+        context.monitor.watch_disk(id, &disk, has_process.clone());
         if context.plan.encrypted_brokers.contains(&id) {
             disk.set_atomic_write_bytes(encryption::BLOCK_BYTES);
         }
@@ -168,6 +171,7 @@ impl SimBrokerMachine {
             id,
             name: cluster.host_name(id),
             disk,
+            has_process,
             disk_pause: PauseSwitch::default(),
             process_pause: PauseSwitch::default(),
             firewall: Arc::default(),
@@ -255,7 +259,8 @@ impl SimBrokerMachine {
         if self.is_encrypted() {
             config.encryption.keys = SecretText::new(encrypted_brokers::key_source(self.state().boot_number));
         }
-        self.context.plan.settings.apply(&mut config);
+        let boot_number = self.state().boot_number;
+        self.context.plan.settings.apply(&mut config, boot_number);
         if self.state().has_liveness_settings {
             super::plan::apply_liveness_settings(&mut config);
         }
@@ -293,7 +298,9 @@ impl SimBrokerMachine {
             tokio::time::sleep(delay).await;
         }
         self.context.trace.record(format_args!("{} starting, boot {boot_number}", self.name));
+        self.has_process.store(true, Ordering::Relaxed);
         let exit = self.run_broker(boot_number, stop).await;
+        self.has_process.store(false, Ordering::Relaxed);
         self.context.trace.record(format_args!("{} exited: {exit:?}", self.name));
         self.state().phase = BrokerPhase::Exited(exit);
         Ok(())

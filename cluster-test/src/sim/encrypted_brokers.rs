@@ -40,11 +40,16 @@ fn key_line(number: u64) -> String {
     generate_key_line(&(Arc::new(move || Random::from_seed(number).bytes()) as RandomBytes))
 }
 
+/// Returns the decrypted view of a broker's disk.
+pub(super) fn decrypt(disk: &FaultyDisk, root: &Path) -> anyhow::Result<Arc<dyn Disk>> {
+    let keys = RootKeys::parse(key_source(0).as_bytes()).map_err(anyhow::Error::msg)?;
+    Ok(read_data_dir(Arc::new(disk.clone()), root, Some(&keys))?)
+}
+
 /// Returns a file of an encrypted broker whose first or last bytes are stored as plaintext. A disk that is
 /// powered off or corrupt is skipped.
 pub(super) fn find_plaintext(disk: &FaultyDisk, root: &Path) -> Option<String> {
-    let keys = RootKeys::parse(key_source(0).as_bytes()).ok()?;
-    let decrypted = read_data_dir(Arc::new(disk.clone()), root, Some(&keys)).ok()?;
+    let decrypted = decrypt(disk, root).ok()?;
     let mut directories = vec![root.to_owned()];
     while let Some(directory) = directories.pop() {
         for entry in disk.list(&directory).ok()? {

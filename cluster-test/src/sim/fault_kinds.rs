@@ -99,6 +99,8 @@ kinds! {
     AtTransfer = "at_transfer",
     /// A broker fails immediately after creating a replica.
     AtCreate = "at_create",
+    /// A broker fails while it frees the space of removed records, converts segments or erases records.
+    AtCleanup = "at_cleanup",
     /// A broker and all clients are partitioned from the other brokers. The broker later fails while it
     /// truncates the uncommitted entries that it wrote during the partition.
     AtTruncate = "at_truncate",

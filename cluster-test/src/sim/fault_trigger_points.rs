@@ -1,5 +1,6 @@
 //! Trigger points: the steps of a broker's work at which a targeted fault can be injected.
 
+use disk::faulty::{DiskOp, OpKind};
 use engine::runtime::InternalBrokerEvent;
 use raft_store::WalEvent;
 
@@ -58,6 +59,14 @@ pub(super) enum FaultTriggerPoint {
     ObjectsListed,
     /// The broker is sending the removal of an object.
     RemovingObject,
+    /// The broker is punching a hole into a linked WAL file, or is syncing or stamping that file.
+    PunchingHoles,
+    /// The broker is removing a segment's link to a WAL file, or all of them.
+    RemovingLink,
+    /// The broker is writing or removing a segment that replaces another.
+    RewritingSegment,
+    /// The broker is removing a released or spare WAL file.
+    RemovingWalFile,
 }
 
 impl FaultTriggerPoint {
@@ -72,6 +81,22 @@ impl FaultTriggerPoint {
         Self::ObjectsListed,
         Self::RemovingObject,
     ];
+
+    /// The trigger points that are disk operations of a cleanup.
+    pub(super) const CLEANUP: [Self; 4] =
+        [Self::PunchingHoles, Self::RemovingLink, Self::RewritingSegment, Self::RemovingWalFile];
+
+    /// Returns the trigger point that corresponds to a disk operation, if any.
+    pub(super) fn from_disk_operation(operation: &DiskOp<'_>) -> Option<Self> {
+        let path = operation.path.to_str().filter(|_| operation.kind.is_mutating())?;
+        let is_link = path.contains(".extents/0");
+        match operation.kind {
+            OpKind::PunchHole | OpKind::Write | OpKind::Sync if is_link => Some(Self::PunchingHoles),
+            OpKind::Remove if path.contains(".extents") => Some(Self::RemovingLink),
+            OpKind::Remove if path.contains("/wal/") => Some(Self::RemovingWalFile),
+            _ => path.contains("/compacted-").then_some(Self::RewritingSegment),
+        }
+    }
 
     /// Returns the trigger point that corresponds to an event, if any.
     pub(super) fn from_event(event: &InternalBrokerEvent) -> Option<Self> {

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use broker::config::BrokerConfig;
+use engine::config::StorageConfig;
 use engine::runtime::Random;
 
 use super::encrypted_brokers;
@@ -90,6 +91,9 @@ pub(super) struct StorageSettings {
     flush_interval_ms: u64,
     wal_outstanding_max: u64,
     write_once_bytes: u64,
+    /// Whether every second start writes no batch once, and so converts the segments that the others wrote.
+    converts_segments: bool,
+    max_erasure_delay_ms: u64,
     /// Whether the settings that other runs leave at their defaults are near their minimums.
     pub(super) has_low_limits: bool,
 }
@@ -125,13 +129,14 @@ const FORCED_FAULT_WEIGHT: u64 = 6;
 
 /// Fault kinds that are selected with their own random generator, each with the salt for its seed. This keeps
 /// them from changing the other choices of existing seeds.
-const INDEPENDENT_KINDS: [(FaultKind, u64); 6] = [
+const INDEPENDENT_KINDS: [(FaultKind, u64); 7] = [
     (FaultKind::LostFile, 0x1057),
     (FaultKind::DiskSnapshot, 0x54A9),
     (FaultKind::Orders, 0x0DE5),
     (FaultKind::LateBeats, 0x1A7E),
     (FaultKind::Compact, 0x0C0C),
     (FaultKind::RotateKeys, 0x4E75),
+    (FaultKind::AtCleanup, 0xC1EA),
 ];
 
 /// Upper bound on the total duration of all phases other than fault injection.
@@ -139,6 +144,9 @@ const MAX_OTHER_PHASES_DURATION: Duration = Duration::from_secs(600);
 
 /// A cluster with more brokers than this is a large cluster; see `SimPlan::adapt_to_large_cluster`.
 const MAX_SMALL_CLUSTER_NODES: u32 = 5;
+
+/// The erasure delay of the seeds that test it, in simulated milliseconds.
+pub(super) const MAX_ERASURE_DELAY_MS: u64 = 10_000;
 
 const KIB: u64 = 1 << 10;
 const MIB: u64 = 1 << 20;
@@ -157,19 +165,23 @@ impl StorageSettings {
             wal_outstanding_max: pick(random, &[32 * MIB, 128 * MIB]),
             // Enables write-once storage for all batches, only for larger ones, or for none.
             write_once_bytes: pick(random, &[0, 0, 512, MIB]),
+            converts_segments: false,
+            max_erasure_delay_ms: StorageConfig::default().max_erasure_delay_ms,
             has_low_limits: false,
         }
     }
 
     /// Applies the settings to a broker configuration.
-    pub(super) fn apply(&self, config: &mut BrokerConfig) {
+    pub(super) fn apply(&self, config: &mut BrokerConfig, boot_number: u64) {
         let storage = &mut config.storage;
         storage.wal_file_bytes = self.wal_file_bytes;
         storage.wal_pool_files = self.wal_pool_files;
         storage.segment_bytes = self.segment_bytes;
         storage.flush_interval_ms = self.flush_interval_ms;
         storage.wal_outstanding_max = self.wal_outstanding_max;
-        storage.write_once_bytes = self.write_once_bytes;
+        let converts_segments = self.converts_segments && boot_number.is_multiple_of(2);
+        storage.write_once_bytes = if converts_segments { u64::MAX } else { self.write_once_bytes };
+        storage.max_erasure_delay_ms = self.max_erasure_delay_ms;
         // The write buffer of the key index is merged after every second change.
         storage.key_index_cache_bytes = 64;
         storage.reject_free_bytes = 8 * MIB;
@@ -196,6 +208,7 @@ pub(super) fn apply_liveness_settings(config: &mut BrokerConfig) {
     config.storage.wal_outstanding_max = 64 * MIB;
     config.storage.wal_file_bytes = 4 * MIB;
     config.storage.scrub_interval_ms = Some(30_000);
+    config.storage.max_erasure_delay_ms = config.storage.max_erasure_delay_ms.max(60_000);
     config.storage.flush_interval_ms = 1_000;
     config.storage.wal_pool_files = 8;
 }
@@ -316,6 +329,7 @@ impl SimPlan {
             remote_storage: None,
             faults,
         };
+        plan.vary_cleanups();
         if plan.is_large_cluster() {
             plan.adapt_to_large_cluster();
         }
@@ -323,6 +337,16 @@ impl SimPlan {
             plan.add_tiered_storage(config);
         }
         plan
+    }
+
+    /// Makes erasures and conversions frequent in the seeds that test them. Uses a separate random generator so that
+    /// the seed's other choices are unaffected.
+    fn vary_cleanups(&mut self) {
+        let crashes_cleanups = self.faults.kinds.contains_key(&FaultKind::AtCleanup);
+        if crashes_cleanups || self.optional_workloads.contains(&WorkloadKind::Erasure) {
+            self.settings.max_erasure_delay_ms = MAX_ERASURE_DELAY_MS;
+            self.settings.converts_segments = Random::from_seed(self.seed ^ 0xC0_4BE7).range(0..2) == 0;
+        }
     }
 
     /// Adds remote storage with its workload and faults. To pay for them, uses the longer tick and drops the

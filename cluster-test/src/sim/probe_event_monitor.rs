@@ -3,10 +3,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use disk::faulty::FaultyDisk;
+use disk::faulty::{FaultAction, FaultyDisk};
 use engine::runtime::{BrokerEventReporter, InternalBrokerEvent};
 use raft_store::WalEvent;
 
@@ -168,6 +169,23 @@ impl ProbeEventMonitor {
         self.state().fire_trap(broker, disk, &[Some(point)], format_args!("{point:?} {detail}"));
     }
 
+    /// Makes the operations of a broker's disk fire the traps that wait for them. While no process `is_running`, the
+    /// operations are those of a fault or of the operator.
+    pub(super) fn watch_disk(&self, broker: u32, disk: &FaultyDisk, is_running: Arc<AtomicBool>) {
+        let monitor = self.clone();
+        disk.set_hook(move |operation| {
+            let point = FaultTriggerPoint::from_disk_operation(operation);
+            let Some(point) = point.filter(|_| is_running.load(Ordering::Relaxed)) else {
+                return FaultAction::Proceed;
+            };
+            let event = format_args!("{point:?} {:?} {}", operation.kind, operation.path.display());
+            match monitor.state().take_due_trap(broker, &[Some(point)], event) {
+                Some(TargetedFaultAction::Kill | TargetedFaultAction::PowerOff) => FaultAction::PowerOff,
+                _ => FaultAction::Proceed,
+            }
+        });
+    }
+
     /// Returns the number of Raft groups that have had a leader.
     pub(super) fn groups_with_leader_count(&self) -> usize {
         self.state().elections.len()
@@ -258,10 +276,25 @@ impl MonitorState {
         trigger_points: &[Option<FaultTriggerPoint>],
         event: fmt::Arguments<'_>,
     ) {
+        if let Some(TargetedFaultAction::Kill | TargetedFaultAction::PowerOff) =
+            self.take_due_trap(broker, trigger_points, event)
+        {
+            // Power off the disk immediately, so that none of the broker's later writes take effect.
+            disk.power_off();
+        }
+    }
+
+    /// Marks the first trap that is due as triggered, and returns its action.
+    fn take_due_trap(
+        &mut self,
+        broker: u32,
+        trigger_points: &[Option<FaultTriggerPoint>],
+        event: fmt::Arguments<'_>,
+    ) -> Option<TargetedFaultAction> {
         // Fire only one trap at a time, because the next trigger point may be a consequence of the first
         // fault.
         if !self.triggered.is_empty() {
-            return;
+            return None;
         }
         let mut due_index = None;
         for (index, trap) in self.traps.iter_mut().enumerate() {
@@ -273,12 +306,10 @@ impl MonitorState {
                 None => due_index = due_index.or(Some(index)),
             }
         }
-        let Some(trap) = due_index.map(|index| self.traps.remove(index)) else { return };
-        if matches!(trap.action, TargetedFaultAction::Kill | TargetedFaultAction::PowerOff) {
-            // Power off the disk immediately, so that none of the broker's later writes take effect.
-            disk.power_off();
-        }
+        let trap = self.traps.remove(due_index?);
+        let action = trap.action;
         self.triggered.push(TriggeredTargetedFault { broker, trap, event: event.to_string() });
+        Some(action)
     }
 }
 

@@ -16,12 +16,13 @@ use super::client_machine_tasks::ClientContext;
 use super::encrypted_brokers;
 use super::liveness::phase::run_liveness_phase;
 use super::nemesis::{Nemesis, run_damage_scenario, run_rollback_scenario};
-use super::optional_workloads::unclean_recovery;
-use super::plan::{InitialPartitionState, SimPlan};
+use super::optional_workloads::{erasure, unclean_recovery};
+use super::plan::{InitialPartitionState, MAX_ERASURE_DELAY_MS, SimPlan};
 use super::run_phase_signals::RunPhaseSignals;
 use super::run_types::{SeedReport, SimConfig};
 use super::simulated_operator::SimulatedOperator;
 use super::trace::Trace;
+use super::workload_kind::WorkloadKind;
 use super::workload_plan::{CLIENT_MACHINES, REPLICATION_FACTOR};
 use super::world::World;
 use crate::harness::cpu_seconds;
@@ -157,6 +158,7 @@ impl SimRun {
             self.fail_liveness("the final read did not finish in time".to_owned());
         }
         self.check_health()?;
+        self.check_erasure()?;
         if self.world.plan.remote_storage.is_some() {
             self.check_bucket()?;
         } else {
@@ -173,6 +175,24 @@ impl SimRun {
             && let Err(finding) = run_damage_scenario(&mut self.world)
         {
             self.signals.report_violation(format!("damage-scenario: {finding:#}"));
+        }
+        Ok(())
+    }
+
+    /// Waits for the erasure delay, after which no running broker may hold a record that the erasure workload deleted.
+    fn check_erasure(&mut self) -> Result<()> {
+        let has_failed = self.has_violation() || !self.report.liveness_failures.is_empty();
+        if !self.world.plan.optional_workloads.contains(&WorkloadKind::Erasure) || has_failed {
+            return Ok(());
+        }
+        self.run_until(Duration::from_millis(MAX_ERASURE_DELAY_MS), || false)?;
+        for machine in self.world.machines.iter().filter(|machine| machine.phase() == BrokerPhase::Running) {
+            if let Some(file) = erasure::find_deleted_record(machine)? {
+                self.signals.report_violation(format!(
+                    "erased: {} still holds a deleted record in {file}",
+                    machine.name
+                ));
+            }
         }
         Ok(())
     }

@@ -18,11 +18,14 @@ pub enum WorkloadKind {
     TieredStorage,
     /// Cron schedules tick while clients update them.
     Crons,
+    /// Clients delete records, whose bytes must leave the disks.
+    Erasure,
 }
 
 impl WorkloadKind {
     /// The workloads that a seed can select.
-    pub const ALL: [Self; 4] = [Self::Schemas, Self::ShareGroups, Self::PartitionGrowth, Self::Crons];
+    pub const ALL: [Self; 5] =
+        [Self::Schemas, Self::ShareGroups, Self::PartitionGrowth, Self::Crons, Self::Erasure];
 
     /// Returns the name used in reports and on the command line.
     #[must_use]
@@ -33,6 +36,7 @@ impl WorkloadKind {
             Self::PartitionGrowth => "partition_growth",
             Self::TieredStorage => "tiered_storage",
             Self::Crons => "crons",
+            Self::Erasure => "erasure",
         }
     }
 

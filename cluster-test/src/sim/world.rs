@@ -177,6 +177,7 @@ impl World {
         self.trace.record(format_args!("{} crashed: {kind:?}", machine.name));
         // Power off the disk first, so that nothing can write to it while the process is dropped.
         machine.disk.power_off();
+        machine.has_process.store(false, std::sync::atomic::Ordering::Relaxed);
         let (sim, name) = (&mut self.sim, machine.name.as_str());
         self.clock.with_frozen(|| sim.crash(name));
         match kind {

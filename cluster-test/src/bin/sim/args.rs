@@ -50,7 +50,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "KIND,…", value_delimiter = ',', value_parser = parse_fault_kind)]
     pub(crate) with: Vec<FaultKind>,
     /// Workloads to run in every seed, in addition to the randomly selected ones: `schemas`, `share_groups`,
-    /// `partition_growth` or `crons`.
+    /// `partition_growth`, `crons` or `erasure`.
     #[arg(long, value_name = "NAME,…", value_delimiter = ',', value_parser = parse_workload)]
     pub(crate) workloads: Vec<WorkloadKind>,
     /// Adds a queue workload to every seed. By default, only some seeds have one.

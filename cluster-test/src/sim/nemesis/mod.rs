@@ -302,6 +302,7 @@ impl Nemesis {
             | FaultKind::AtInstall
             | FaultKind::AtTransfer
             | FaultKind::AtUpload
+            | FaultKind::AtCleanup
             | FaultKind::AtCreate => self.arm_trap(world, kind),
             FaultKind::StoreSlow
             | FaultKind::StoreHang

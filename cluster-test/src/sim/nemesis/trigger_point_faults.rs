@@ -25,6 +25,8 @@ const MAX_TRAPS: usize = 6;
 /// per-entry trigger points, which occur hundreds of times per second.
 const MAX_SKIPS: u64 = 4;
 const MAX_ENTRY_SKIPS: u64 = 120;
+/// A step of a cleanup has about this many disk operations.
+const MAX_CLEANUP_SKIPS: u64 = 16;
 
 impl Nemesis {
     /// Arms a trap for one of the trigger points of `kind`. Always returns `Err`, because the fault is only
@@ -52,6 +54,7 @@ impl Nemesis {
                 MAX_SKIPS,
             ),
             FaultKind::AtUpload => (&FaultTriggerPoint::TIERED, MAX_SKIPS),
+            FaultKind::AtCleanup => (&FaultTriggerPoint::CLEANUP, MAX_CLEANUP_SKIPS),
             FaultKind::AtCreate => (&[FaultTriggerPoint::ReplicaCreated], MAX_SKIPS),
             FaultKind::AtInstall => (
                 &[

@@ -2,6 +2,7 @@
 //! runs on every client machine. After the faults, it must complete each kind of its operations again.
 
 mod crons;
+pub(super) mod erasure;
 mod partition_growth;
 mod schemas;
 mod share_groups;
@@ -20,6 +21,7 @@ use futures::future::{LocalBoxFuture, join_all};
 use tokio::time::timeout;
 
 use self::crons::CronWorkload;
+use self::erasure::ErasureWorkload;
 use self::partition_growth::PartitionGrowthWorkload;
 use self::schemas::SchemaWorkload;
 use self::share_groups::ShareGroupWorkload;
@@ -57,6 +59,7 @@ pub(super) struct OptionalWorkloads {
     partition_growth: PartitionGrowthWorkload,
     tiered_storage: TieredStorageWorkload,
     crons: CronWorkload,
+    erasure: ErasureWorkload,
 }
 
 impl OptionalWorkloads {
@@ -66,6 +69,7 @@ impl OptionalWorkloads {
             WorkloadKind::Schemas => SchemaWorkload::set_up(client).await,
             WorkloadKind::ShareGroups => ShareGroupWorkload::set_up(client).await,
             WorkloadKind::PartitionGrowth => self.partition_growth.set_up(client).await,
+            WorkloadKind::Erasure => ErasureWorkload::set_up(client).await,
             WorkloadKind::Crons => self.crons.set_up(client).boxed_local().await,
             WorkloadKind::TieredStorage => Box::pin(self.tiered_storage.set_up(client, context.bucket)).await,
         })
@@ -78,6 +82,7 @@ impl OptionalWorkloads {
             WorkloadKind::Schemas => self.schemas.run(client).await,
             WorkloadKind::ShareGroups => self.share_groups.run(client).await,
             WorkloadKind::PartitionGrowth => self.partition_growth.run(client).await,
+            WorkloadKind::Erasure => self.erasure.run(client).boxed_local().await,
             WorkloadKind::Crons => CronWorkload::run(client).boxed_local().await,
             WorkloadKind::TieredStorage if machine > 0 => Ok(()),
             WorkloadKind::TieredStorage => self.tiered_storage.run(client).boxed_local().await,
@@ -92,6 +97,7 @@ impl OptionalWorkloads {
                 WorkloadKind::Schemas => self.schemas.finish(client).boxed_local(),
                 WorkloadKind::ShareGroups => self.share_groups.finish(client).boxed_local(),
                 WorkloadKind::PartitionGrowth => self.partition_growth.finish(client).boxed_local(),
+                WorkloadKind::Erasure => self.erasure.finish(client).boxed_local(),
                 WorkloadKind::Crons => self.crons.finish(client).boxed_local(),
                 WorkloadKind::TieredStorage => self.tiered_storage.finish(client).boxed_local(),
             };
