@@ -39,6 +39,8 @@ mod rollback;
 mod schemas;
 #[path = "cluster/security.rs"]
 mod security;
+#[path = "cluster/stored_records.rs"]
+mod stored_records;
 #[path = "cluster/upgrade.rs"]
 mod upgrade;
 #[path = "cluster/verify.rs"]

@@ -152,6 +152,11 @@ async fn rollback_under_load_loses_and_duplicates_no_records() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rollback_to_the_previous_release_loses_and_duplicates_no_records() -> Result<()> {
+    run_rollback(&Release { commit: "8ed96b16", version: "0.1.0+8ed96b16", level: 16 }).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn rollback_to_a_release_without_offset_gaps_loses_and_duplicates_no_records() -> Result<()> {
     run_rollback(&Release { commit: "8634c95e", version: "0.1.0+8634c95e", level: 15 }).await
 }
 

@@ -107,6 +107,11 @@ async fn rolling_upgrade_from_a_release_with_demotions_keeps_clients_running() -
     run_rolling_upgrade("8634c95e", 15).await
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn rolling_upgrade_from_a_release_with_offset_gaps_keeps_clients_running() -> Result<()> {
+    run_rolling_upgrade("8ed96b16", 16).await
+}
+
 /// Runs a rolling upgrade from the released `version`, whose feature level is `level`.
 async fn run_rolling_upgrade(version: &str, level: u32) -> Result<()> {
     let (old, new) = (released_binary(version)?, altair());

@@ -10,7 +10,7 @@ import nodes
 from api_server import CHART, Release, run, wait_for
 
 EXAMPLES = CHART.parent / "values"
-PREVIOUS_RELEASE = "8634c95e"
+PREVIOUS_RELEASE = "8ed96b16"
 SWITCHES = "--set=security.enabled=true,externalAccess.enabled=true,ingress.enabled=true"
 
 

@@ -19,7 +19,8 @@ use crate::security::combined_output;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// Settings that keep the files small enough to be searched quickly.
-const SMALL_FILES: [(&str, &str); 2] = [("storage.wal_file_bytes", "32MiB"), ("storage.wal_pool_files", "2")];
+pub(crate) const SMALL_FILES: [(&str, &str); 2] =
+    [("storage.wal_file_bytes", "32MiB"), ("storage.wal_pool_files", "2")];
 
 /// Runs a shell script in the cluster's directory. The functions `altair` and `cli` run the binaries of this build.
 async fn shell(cluster: &TestCluster, script: &str) -> Result<Output> {
@@ -34,7 +35,7 @@ async fn shell(cluster: &TestCluster, script: &str) -> Result<Output> {
 }
 
 /// Runs a script that must succeed, and returns its standard output.
-async fn succeed(cluster: &TestCluster, script: &str) -> Result<String> {
+pub(crate) async fn succeed(cluster: &TestCluster, script: &str) -> Result<String> {
     let output = shell(cluster, script).await?;
     ensure!(output.status.success(), "{script}: {}", combined_output(&output));
     Ok(String::from_utf8(output.stdout)?)
@@ -68,7 +69,7 @@ async fn prepare(brokers: u32, encrypted: &[u32], settings: &[(&str, &str)]) -> 
     Ok(cluster)
 }
 
-async fn enable_encryption(cluster: &TestCluster, id: u32) -> Result<String> {
+pub(crate) async fn enable_encryption(cluster: &TestCluster, id: u32) -> Result<String> {
     let script = format!(
         r#"cd broker-{id}; cp ../a.keys disk.keys; echo "encryption: {{keys_file: $PWD/disk.keys}}" >> altair.yaml"#
     );
