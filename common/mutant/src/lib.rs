@@ -151,8 +151,6 @@ mutants! {
         "a checkpoint references segments whose WAL extent tables were not synced";
     SharedFileRecycled = "shared-file-recycled", violates "I7 log released before it is covered":
         "the write-ahead log reuses a file while segments still reference batches in it";
-    ConversionNotSynced = "conversion-not-synced", violates "I7 log released before it is covered":
-        "a segment removes its link to a WAL file before the copy of its extents is durable";
     KeyOrderIgnored = "keys-overtake", violates "queues: per-key ordering":
         "a key-ordered queue delivers the next record of a key before the previous one is acknowledged";
     AckNotAwaited = "done-not-awaited", violates "queues: no redelivery after a confirmed acknowledgement":

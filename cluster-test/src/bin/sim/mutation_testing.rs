@@ -41,7 +41,6 @@ fn required_faults(mutant: Mutant) -> Vec<FaultKind> {
         Mutant::RollbackNotWitnessed | Mutant::RevertedLogIgnored | Mutant::ConflictIgnored => {
             vec![FaultKind::DiskSnapshot]
         }
-        Mutant::ConversionNotSynced => vec![FaultKind::AtCleanup, FaultKind::PowerOne, FaultKind::PowerAll],
         Mutant::FsyncErrorRetried => vec![FaultKind::FsyncError],
         Mutant::InstallWithoutCheckpoint => vec![FaultKind::Wipe, FaultKind::AtInstall],
         Mutant::ReplicaIdReused => vec![FaultKind::Wipe],

@@ -1,5 +1,6 @@
 //! Operations on simulated disks that several faults share: repairing, wiping, copying and restoring.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -24,7 +25,8 @@ pub(super) enum SnapshotRollback {
 #[derive(Debug, Default)]
 pub(in crate::sim) struct DiskImage {
     directories: Vec<PathBuf>,
-    files: Vec<(PathBuf, Vec<u8>)>,
+    /// The content of each file, with its paths, by the ID that its hard links share.
+    files: BTreeMap<u128, (Vec<PathBuf>, Vec<u8>)>,
 }
 
 /// The state of the saved copy of the victim's disk.
@@ -54,10 +56,12 @@ impl DiskImage {
                 self.copy_directory(disk, &path)?;
                 continue;
             }
-            let file = disk.open(&path, OpenOptions::default())?;
-            let mut bytes = vec![0; usize::try_from(entry.len).unwrap_or(usize::MAX)];
-            file.read_exact_at(&mut bytes, 0)?;
-            self.files.push((path, bytes));
+            let (paths, bytes) = self.files.entry(disk.file_id(&path)?).or_default();
+            if paths.is_empty() {
+                bytes.resize(usize::try_from(entry.len).unwrap_or(usize::MAX), 0);
+                disk.open(&path, OpenOptions::default())?.read_exact_at(bytes, 0)?;
+            }
+            paths.push(path);
         }
         Ok(())
     }
@@ -80,11 +84,13 @@ impl DiskImage {
         for directory in &self.directories {
             disk.create_dir_all(directory)?;
         }
-        for (path, bytes) in &self.files {
+        for (paths, bytes) in self.files.values() {
+            let path = &paths[0];
             let file =
                 disk.open(path, OpenOptions { create: true, write: true, ..OpenOptions::default() })?;
             file.write_at(bytes, 0)?;
             file.sync_data()?;
+            paths[1..].iter().try_for_each(|link| disk.hard_link(path, link))?;
         }
         // Sync the innermost directories first, so that each directory entry is durable before its parent's.
         self.directories.iter().rev().try_for_each(|directory| disk.sync_dir(directory))?;
