@@ -18,7 +18,8 @@ const HAS_LINKS: &str = "find broker-1/data/groups -path '*.extents/0*' | grep -
 const WRITE: &str = r#"
     cli topic create kept purged expired --partitions 1 --rf 3
     cli topic create state --partitions 1 --rf 3 --cleanup compact -c key_index=true -c delete_retention_ms=0
-    cli produce kept still-delayed --delay 1h
+    # These keep the log start of the schedule's partitions below the delayed record that follows.
+    for round in $(seq 50); do cli produce kept still-delayed --delay 1h -q; done
     for round in $(seq 30); do
         for topic in kept purged; do
             marker=$([ $topic = kept ] && echo kept || echo erased-large)

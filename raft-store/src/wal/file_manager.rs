@@ -288,6 +288,14 @@ impl WalFiles {
         }
     }
 
+    /// Removes one of the spare files, unless it is the last.
+    pub(crate) fn remove_spare(&self) -> Result<(), DiskError> {
+        let mut table = self.lock();
+        let number = if table.spare.len() > 1 { table.spare.pop_last() } else { None };
+        drop(table);
+        number.map_or(Ok(()), |number| self.disk.remove(&data_dir_layout::recycle_file(&self.root, number)))
+    }
+
     /// Makes released files be removed until [`WalFiles::recycle_from`] is called. Fails if there is no space for the files
     /// that replace them.
     pub(crate) fn stop_recycling(&self) -> Result<(), DiskError> {

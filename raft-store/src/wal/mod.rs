@@ -399,6 +399,18 @@ impl Wal {
         Ok(())
     }
 
+    /// Gives up a spare file, unless it is the last, so that a disk without any free space can store the small files
+    /// that a removal of records needs. The WAL replaces it once the disk has space beyond its reserve.
+    ///
+    /// # Errors
+    /// [`WalError::Disk`].
+    pub async fn remove_spare_file(&self) -> Result<(), WalError> {
+        let shared = Arc::clone(&self.shared);
+        self.shared.io.run(move || shared.files.remove_spare()).await?;
+        self.shared.update_metrics_and_budget();
+        Ok(())
+    }
+
     /// Returns the metrics of the WAL.
     #[must_use]
     pub fn metrics(&self) -> WalMetrics {

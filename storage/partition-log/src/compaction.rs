@@ -5,7 +5,8 @@
 //! remaining records to new segments, oldest first. Each new segment replaces its input segments as soon as
 //! it is durable. Empty filler batches cover the offsets of removed batches, so that offsets stay contiguous.
 //!
-//! [`CompactionRound::removing_offsets`] selects the records by offset instead, and the rules for keys do not apply.
+//! [`CompactionRound::removing_offsets`] selects the records by offset instead. The rules for keys and for the last
+//! record do not apply to it.
 //!
 //! - **Invariant:** a record is removed only if a newer record with its key is below the same bound, or if it
 //!   is a tombstone that every replica has applied. The last record below the bound is always kept.
@@ -166,7 +167,10 @@ impl CompactionRound {
                 self.phase = match search.step()? {
                     Some(()) => CompactionPhase::Searching(search),
                     None => {
-                        let superseded = search.finish();
+                        let superseded = match self.offsets_to_remove {
+                            Some(_) => search.finish_with_last_record(),
+                            None => search.finish(),
+                        };
                         let removed = superseded.count(0, self.seen);
                         self.current = 0;
                         CompactionPhase::Writing { superseded, removed, writer: None }

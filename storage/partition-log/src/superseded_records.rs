@@ -169,8 +169,12 @@ impl SupersededRecordFinder {
         Ok(Some(()))
     }
 
-    /// Returns the records to remove. The last record is always kept, or readers would never reach the end
-    /// offset.
+    /// Returns the records to remove, which may include the last one.
+    pub(crate) fn finish_with_last_record(self) -> RecordBitmap {
+        self.removable
+    }
+
+    /// Returns the records to remove. The last record is kept, or some Kafka clients would never reach the end offset.
     pub(crate) fn finish(mut self) -> RecordBitmap {
         if let Some(last) = self.count.checked_sub(1) {
             self.removable.remove(last);

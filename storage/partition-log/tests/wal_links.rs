@@ -299,3 +299,26 @@ fn late_load_of_a_closed_log_does_not_hide_its_successor() {
     assert!(!files.punch_holes(ERASE).unwrap().contains(&HolePunchOutcome::HasUnknownLink));
     files.assert_intact();
 }
+
+/// The directory of a running broker may be replaced by a copy in which a segment has more extents.
+#[test]
+fn holes_spare_the_extents_of_a_table_that_is_longer_than_expected() {
+    let mut files = SharedFiles::new(1);
+    files.reopen(2);
+    let (disk, state) = (Arc::new(files.disk.clone()), Some(files.states[0].clone()));
+    let config =
+        LogConfig { wal_files: LinkedWalFiles::default(), segment_bytes: 1 << 20, ..files.config.clone() };
+    let mut other = PartitionLog::open(disk, &log_dir(0), config, state, None).unwrap().0;
+    other.append(batch(b'A'), LeaderEpoch(1), 1).unwrap();
+    other.flush().unwrap();
+    let link =
+        files.list_files(&log_dir(0)).into_iter().rfind(|path| path.ends_with(format!("{:020}", FILES - 1)));
+    let wal_file = PathBuf::from(format!("/{}.wal", FILES - 1));
+    files.disk.hard_link(&link.unwrap(), &wal_file).unwrap();
+    append(&files.disk, &mut other, FILES - 1, batch(b'A'));
+    other.flush().unwrap();
+    files.disk.remove(&wal_file).unwrap();
+    let expected = read_all(&other).unwrap();
+    assert!(!files.punch_holes(ERASE).unwrap().contains(&HolePunchOutcome::HasUnknownLink));
+    assert!(read_all(&other).unwrap() == expected);
+}

@@ -4,7 +4,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use disk::{DiskError, DiskFile, OpenOptions, saturating_usize};
-use mutant::Mutant;
 
 use super::{Segment, SegmentKind};
 use crate::wal_links::extent_table::{HEAD_LEN, WalBackedExtent};
@@ -64,9 +63,7 @@ impl Segment {
                 copied.insert(file, extents);
             }
         }
-        if !mutant::is_active(Mutant::ConversionNotSynced) {
-            local.sync_data()?;
-        }
+        local.sync_data()?;
         if let Some(growing) = growing {
             growing.forget_links(copied.keys().copied());
         }

@@ -305,7 +305,7 @@ impl SegmentLinks {
         if summary.entries == 0 {
             self.register();
         }
-        // This check follows the registration and holds the lock, so whoever collects the references of a released
+        // This check follows the registration and holds the lock, so a collection of the references to a released
         // file sees every extent in it.
         if extent.file < self.wal_files.released_below() {
             return Ok(false);
@@ -332,27 +332,33 @@ impl SegmentLinks {
     ) -> Result<BTreeMap<u64, Vec<WalBackedExtent>>, LogError> {
         self.sync_removals()?;
         let mut by_file: BTreeMap<u64, Vec<WalBackedExtent>> = BTreeMap::new();
-        let mut chunks = Vec::new();
+        let (mut chunks, mut entries) = (Vec::new(), 0);
         if let TableState::Loaded(summary) = &*self.lock() {
+            entries = summary.entries;
             by_file.extend(summary.unused_links.intersection(files).map(|file| (*file, Vec::new())));
             for (index, linked) in summary.chunks.iter().enumerate().filter(|_| summary.linked_bytes > 0) {
                 if linked.clone().is_some_and(|linked| files.range(linked).next().is_some()) {
-                    chunks.push(index * CHUNK_ENTRIES..summary.entries.min((index + 1) * CHUNK_ENTRIES));
+                    chunks.push(index * CHUNK_ENTRIES..entries.min((index + 1) * CHUNK_ENTRIES));
                 }
             }
         }
-        let table =
-            if chunks.is_empty() { None } else { extent_table::open_table(&*self.disk, &self.dir())? };
+        if chunks.is_empty() && by_file.is_empty() {
+            return Ok(by_file);
+        }
+        let table = extent_table::open_table(&*self.disk, &self.dir())?;
+        // The table has further entries if its file was replaced, and a restart would need their bytes.
+        chunks.push(entries..entries + CHUNK_ENTRIES);
         for chunk in chunks {
             let extents = table.as_ref().map(|table| extent_table::read_entries(&**table, chunk.clone()));
-            let Some(extents) = extents.transpose()?.filter(|extents| extents.len() == chunk.len()) else {
+            let extents = extents.transpose()?.unwrap_or_default();
+            if chunk.start < entries && extents.len() < chunk.len() {
                 let segment = Offset(self.base);
                 return Err(LogError::Corrupt {
                     segment,
                     offset: segment,
                     reason: "the extent table is damaged",
                 });
-            };
+            }
             for extent in extents.into_iter().filter(|extent| files.contains(&extent.file)) {
                 by_file.entry(extent.file).or_default().push(extent);
             }

@@ -53,13 +53,7 @@ pub(crate) async fn run(shared: Arc<PartitionManagerContext>, stop: Cancellation
         for prefix in due {
             // The next check tries again after a compaction or a repair.
             let Ok(_rewrite) = prefix.replica.core().log.rewrite.try_lock() else { continue };
-            let result = prefix.remove(&shared, &throttle, &stop).await;
-            shared.tasks.failures().record_slow(
-                "rewriting a segment without its deleted records",
-                prefix.replica.group(),
-                CHECK_INTERVAL,
-                &result,
-            );
+            drop(prefix.remove(&shared, &throttle, &stop).await);
         }
     }
 }
@@ -98,9 +92,21 @@ impl DeletedPrefix {
         self.deleted_bytes >= MIN_DELETED_BYTES.max(retained_bytes / RETAINED_BYTES_DIVISOR)
     }
 
-    /// Rewrites the segment. Does nothing if the replica is closed or has installed a snapshot meanwhile. The caller
+    /// Rewrites the segment, and reports a failure in health. Does nothing if the replica is closed or has installed a snapshot meanwhile. The caller
     /// holds the replica's rewrite lock.
     pub(super) async fn remove(
+        &self,
+        shared: &PartitionManagerContext,
+        throttle: &SegmentCopyThrottle,
+        stop: &CancellationToken,
+    ) -> Result<(), String> {
+        let result = self.rewrite(shared, throttle, stop).await;
+        let task = "rewriting a segment without its deleted records";
+        shared.tasks.failures().record_slow(task, self.replica.group(), CHECK_INTERVAL, &result);
+        result
+    }
+
+    async fn rewrite(
         &self,
         shared: &PartitionManagerContext,
         throttle: &SegmentCopyThrottle,

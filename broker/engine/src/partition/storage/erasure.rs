@@ -147,15 +147,19 @@ impl<'a> ErasurePass<'a> {
             });
             pending.is_empty()
         };
-        let waited = self.wait_until("its leader's entries or for its compaction", has_caught_up).await;
-        let name = pending.first().map(|(replica, ..)| replica.name()).unwrap_or_default();
+        let waited =
+            self.wait_until("a replica", has_caught_up).await.map_err(|error| match pending.first() {
+                Some((replica, _, None)) => format!("partition {} is still catching up", replica.name()),
+                Some((replica, ..)) => {
+                    format!("the compaction of partition {} is slow or postponed", replica.name())
+                }
+                None => error,
+            });
         let failure = locked(&shared.failures)
             .values()
             .next()
             .map(|reason| format!("a replica cannot be opened: {reason}"));
-        result
-            .and(waited.map_err(|error| format!("partition {name}: {error}")))
-            .and(failure.map_or(Ok(()), Err))
+        result.and(waited).and(failure.map_or(Ok(()), Err))
     }
 
     /// Returns the index of an entry that follows every removal that the partition has acknowledged.
@@ -256,7 +260,14 @@ impl<'a> ErasurePass<'a> {
     async fn replace_wal_files(&self) -> Result<(), String> {
         self.check_not_stopping()?;
         let wal = &self.shared.wal;
-        let first_clean_file = wal.start_erasure().await.map_err(|error| format_error_chain(&error))?;
+        let first_clean_file =
+            wal.start_erasure().await.map_err(|error| match error.is_resource_exhausted() {
+                true => format!(
+                    "three new WAL files must fit beside the disk's reserve: {}",
+                    format_error_chain(&error)
+                ),
+                false => format_error_chain(&error),
+            })?;
         // Most entries in the old files are now purged, which is cheaper than relocating them.
         self.purge_raft_logs().await?;
         match wal.release_files_below(first_clean_file).await.map_err(|error| format_error_chain(&error))? {

@@ -400,6 +400,12 @@ async fn flush_replica(
         Err(error) if error.is_resource_exhausted() => {
             tracing::warn!(raft_group = %replica.group(), error = format_error_chain(&error), "postponing flush: out of disk space or file descriptors");
             replica.core().log.lock().record_unflushed(0);
+            if shared.disk_guard.space_state() == DiskSpaceState::Critical
+                && replica.core().log.reader().has_deletable_segments()
+                && let Err(error) = shared.wal.remove_spare_file().await
+            {
+                tracing::warn!(%error, "failed to remove a spare write-ahead log file");
+            }
             Ok(None)
         }
         result => Ok(result?.map(|(manifest, mark)| FlushedReplica { replica, manifest, mark, files_guard })),

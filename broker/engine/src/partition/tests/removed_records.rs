@@ -70,11 +70,14 @@ async fn purge_topic(broker: &TestBroker) {
     }
 }
 
-/// Waits until the disk holds little more than the records and the WAL.
+/// Waits until the disk holds little more than the records and the WAL, and less than twice the records.
 async fn wait_for_usage(broker: &TestBroker, disk: &FaultyDisk, record_bytes: u64) {
     let wal_dir = data_dir_layout::wal_dir(&broker.partitions.0.root);
     let wal_bytes = || disk.list(&wal_dir).unwrap().iter().map(|file| file.len).sum::<u64>();
-    wait_until("the space is freed", || disk.bytes_used() <= record_bytes * 11 / 10 + wal_bytes()).await;
+    wait_until("the space is freed", || {
+        disk.bytes_used() <= record_bytes * 11 / 10 + wal_bytes().min(record_bytes * 4 / 5)
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -96,12 +99,35 @@ async fn records_that_are_deleted_within_a_segment_free_their_space() {
     let disk = FaultyDisk::without_crashes();
     let broker = start_with_topic(&disk).await;
     let (replica, other) = (broker.replica().unwrap(), create_other_topic(&broker).await);
-    write_interleaved([&replica, &other], 100).await;
-    let body = PartitionCommand::SetLogStart { time_ms: 0, log_start: Offset(98) }.encode();
+    write_interleaved([&replica, &other], 150).await;
+    let body = PartitionCommand::SetLogStart { time_ms: 0, log_start: Offset(148) }.encode();
     replica.propose_entry(&body, test_deadline()).await.unwrap();
+    wait_until("the segment is rewritten", || replica.size_bytes() / VALUE_BYTES == 10).await;
     wait_for_usage(&broker, &disk, other.size_bytes() + 10 * VALUE_BYTES).await;
-    assert_eq!((read_all(&replica).await.len(), replica.size_bytes() / VALUE_BYTES), (10, 10));
+    assert_eq!(read_all(&replica).await.len(), 10);
     broker.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn deleted_segment_frees_its_space_on_a_disk_without_any_free_byte() {
+    let disk = FaultyDisk::without_crashes();
+    let spec = cluster_specs(|| Arc::new(disk.clone())).remove(0);
+    let broker = start(&TestBrokerSpec { seeds: Vec::new(), reserve: 1 << 20, ..spec }).await;
+    broker.wait_joined().await;
+    broker.create_topic(1, 1, TopicConfig::default()).await;
+    let other = create_other_topic(&broker).await;
+    let replica = broker.replica().unwrap();
+    write_interleaved([&replica, &other], 100).await;
+    // The flush would otherwise make room by releasing WAL files.
+    let stop = CancellationToken::new();
+    ErasurePass::new(&broker.partitions.0, &stop, Duration::ZERO).run().await.unwrap();
+    wait_for_usage(&broker, &disk, 2 * other.size_bytes()).await;
+    let capacity = disk.bytes_used();
+    disk.set_capacity(capacity);
+    let body = PartitionCommand::SetLogStart { time_ms: 0, log_start: Offset(108) }.encode();
+    replica.propose_entry(&body, test_deadline()).await.unwrap();
+    wait_until("the space is freed", || disk.bytes_used() < capacity - 90 * VALUE_BYTES).await;
+    broker.kill().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
