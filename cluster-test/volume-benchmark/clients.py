@@ -17,6 +17,8 @@ KAFKA_LIBRARIES = KAFKA_DIR / "oracle/libraries"
 VALUE_BYTES = KIB
 LONG_TIMEOUT = "-for 20m"
 """For clients that end by themselves."""
+UNTIL_FINISHED = "-operation -quick-refresh -for 24h"
+"""For clients that write until `GoClient.finish`."""
 BATCHES_OF_16_KIB = "-batch 15 -batch-bytes 16384"
 """Fifteen records fill a batch of the Java producer's default size."""
 
@@ -50,10 +52,15 @@ class GoClient:
             self.process.stdout.readline()
             self.started = time.monotonic()
 
-    def wait(self) -> str:
-        """Wait until the client has succeeded, and return its output. This ends a load with `-operation`."""
-        assert self.process.stdin and self.process.stdout
+    def stop(self) -> None:
+        """End a load with `-operation`."""
+        assert self.process.stdin
         self.process.stdin.close()
+
+    def wait(self) -> str:
+        """Stop the client, wait until it has succeeded, and return its output."""
+        assert self.process.stdout
+        self.stop()
         output: str = self.process.stdout.read()
         if self.process.wait() != 0:
             raise RuntimeError(f"the client of the topic {self.topic} failed: {self.flags}")

@@ -1,27 +1,38 @@
-"""The loads of the benchmark. docs/benchmarks.md describes them."""
+"""The loads that write and replay records. docs/benchmarks.md describes them."""
 
-from collections.abc import Callable, Iterator
+import time
+from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 
 from brokers import Brokers
-from clients import BATCHES_OF_16_KIB, LONG_TIMEOUT, GoClient, Report, run_go_clients, run_java_producer
+from clients import (
+    BATCHES_OF_16_KIB,
+    UNTIL_FINISHED,
+    VALUE_BYTES,
+    GoClient,
+    Report,
+    run_go_clients,
+    run_java_producer,
+)
+from harness.cpu_time import read_cpu_secs
 from measurements import (
     Figures,
     create_topics,
     delete_topic,
     evict,
-    measure_deletion,
+    fill_topic,
     measure_replay,
     measure_writes,
     warm_up_topics,
 )
 from sandbox import cleaning_up
+from volume import GIB, MIB
 
 MIXED_TOPICS = [f"mixed-{number}" for number in range(1, 5)]
+MIXED_FLAGS = "-rate 6000 -linger 20ms"
 LIGHT_TOPIC = "light"
 TOPIC_WARM_UP = "-for 2s"
-PREREQUISITES = {"mixed-replay": "mixed", "delete": "mixed", "bulk-replay": "bulk"}
 
 
 @dataclass(frozen=True)
@@ -32,6 +43,9 @@ class Sizes:
     partitions: int
     java_records: int
     delete_timeout_secs: float
+    topic_mib: int
+    new_disk_mib: int
+    soak_secs: float
 
 
 def warm_up(brokers: Brokers, secs: float) -> None:
@@ -54,12 +68,22 @@ def write(brokers: Brokers, topics: list[str], partitions: int, flags: str, secs
 def running_light_producer(brokers: Brokers, figures: Figures) -> Iterator[None]:
     """Write 200 records per second during the block, and add their latency to the figures."""
     with cleaning_up() as cleanup:
-        client = GoClient(cleanup, brokers.addresses, LIGHT_TOPIC, f"-rate 200 -operation {LONG_TIMEOUT}")
+        client = GoClient(cleanup, brokers.addresses, LIGHT_TOPIC, f"-rate 200 {UNTIL_FINISHED}")
         client.wait_until_measuring()
         yield
         report = client.finish()
     brokers.stored_bytes[LIGHT_TOPIC] += report.value_bytes
     figures["light_p99_ms"] = report.p99_ms
+
+
+def write_lightly(brokers: Brokers, sizes: Sizes) -> Figures:
+    """Measure the light producer alone."""
+    figures: Figures = {}
+    warm_up_topics(brokers, [LIGHT_TOPIC], f"-rate 200 {TOPIC_WARM_UP}")
+    brokers.wait_until_idle()
+    with running_light_producer(brokers, figures):
+        time.sleep(sizes.secs)
+    return figures
 
 
 def write_bulk(brokers: Brokers, sizes: Sizes) -> Figures:
@@ -73,6 +97,19 @@ def write_bulk(brokers: Brokers, sizes: Sizes) -> Figures:
     create_topics(brokers, ["bulk"], 12)
     warm_up_topics(brokers, ["bulk"], f"-linger 5ms {TOPIC_WARM_UP}")
     return measure_writes(brokers, produce) | light
+
+
+def write_bulk_after_mixed(brokers: Brokers, sizes: Sizes) -> Figures:
+    """Write at full speed while the brokers still have the deferred work of the mixed load."""
+    figures: Figures = {}
+    create_topics(brokers, ["bulk", *MIXED_TOPICS], 12)
+    warm_up_topics(brokers, ["bulk"], f"-linger 5ms {TOPIC_WARM_UP}")
+    run_go_clients(brokers.addresses, MIXED_TOPICS, f"{MIXED_FLAGS} -for {2 * sizes.secs}s")
+    with running_light_producer(brokers, figures):
+        [report] = run_go_clients(brokers.addresses, ["bulk"], f"-linger 5ms -for {sizes.secs}s")
+    brokers.sync()
+    rate = report.value_bytes / MIB / (time.monotonic() - report.started)
+    return figures | {"mib_per_second": rate, "p99_ms": report.p99_ms}
 
 
 def write_with_java(brokers: Brokers, sizes: Sizes) -> Figures:
@@ -91,21 +128,21 @@ def replay(brokers: Brokers, topic: str) -> Figures:
     return figures
 
 
-# The loads run in this order. `delete` is early, so that other topics do not dilute its ratio. `partitions`
-# is last, because its idle replicas would cost the other loads CPU time.
-LOADS: dict[str, Callable[[Brokers, Sizes], Figures]] = {
-    "mixed": lambda brokers, sizes: write(
-        brokers, MIXED_TOPICS, 12, "-rate 6000 -linger 20ms", 2 * sizes.secs
-    ),
-    "mixed-replay": lambda brokers, _: replay(brokers, MIXED_TOPICS[0]),
-    "delete": lambda brokers, sizes: measure_deletion(brokers, MIXED_TOPICS[-1], sizes.delete_timeout_secs),
-    "small": lambda brokers, sizes: write(
-        brokers, ["small"], 100, "-rate 5000 -linger 5ms -consumers 1", sizes.secs
-    ),
-    "bulk": write_bulk,
-    "bulk-replay": lambda brokers, _: replay(brokers, "bulk"),
-    "java": write_with_java,
-    "partitions": lambda brokers, sizes: write(
-        brokers, ["partitions"], sizes.partitions, f"{BATCHES_OF_16_KIB} -linger 5ms", sizes.secs
-    ),
-}
+def replay_from_cache(brokers: Brokers, sizes: Sizes) -> Figures:
+    """Read a topic of small batches repeatedly, after a pass that fills the page cache."""
+
+    def read_brokers_cpu_secs() -> float:
+        return sum(read_cpu_secs(process.pid) for process in brokers.processes().values())
+
+    create_topics(brokers, ["cached"], 12)
+    fill_topic(brokers, "cached", sizes.topic_mib, f"{BATCHES_OF_16_KIB} -linger 5ms")
+    flags = f"-replay {brokers.stored_bytes['cached'] // VALUE_BYTES} -for {sizes.secs}s"
+    with cleaning_up() as cleanup:
+        client = GoClient(cleanup, brokers.addresses, "cached", flags)
+        client.wait_until_measuring()
+        before = read_brokers_cpu_secs()
+        report = client.finish()
+    return {
+        "mib_per_second": report.value_bytes / MIB / (time.monotonic() - report.started),
+        "cpu_secs_per_gib": (read_brokers_cpu_secs() - before) / (report.value_bytes / GIB),
+    }

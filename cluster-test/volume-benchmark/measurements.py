@@ -6,7 +6,7 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from brokers import Brokers
-from clients import LONG_TIMEOUT, GoClient, Report, run_go_clients
+from clients import LONG_TIMEOUT, VALUE_BYTES, GoClient, Report, run_go_clients
 from harness.wait import UnavailableError, wait_until
 from sandbox import cleaning_up
 from volume import KIB, MIB
@@ -18,10 +18,10 @@ MAX_USED_PER_BYTE = 1.1
 """The target for the disk usage without the WAL, per byte of the remaining values."""
 
 
-def create_topics(brokers: Brokers, topics: list[str], partitions: int) -> None:
+def create_topics(brokers: Brokers, topics: list[str], partitions: int, flags: str = "") -> None:
     """Create topics with a replica on every broker."""
     for topic in topics:
-        run_step(brokers, topic, f"create -partitions {partitions} -replicas {brokers.setup.count}")
+        run_step(brokers, topic, f"create -partitions {partitions} -replicas {brokers.setup.count} {flags}")
         brokers.stored_bytes[topic] = 0
     brokers.wait_for_health()
 
@@ -32,10 +32,10 @@ def delete_topic(brokers: Brokers, topic: str) -> None:
     del brokers.stored_bytes[topic]
 
 
-def run_step(brokers: Brokers, topic: str, step: str) -> None:
-    """Run a step of the load generator that has no report."""
+def run_step(brokers: Brokers, topic: str, step: str) -> str:
+    """Run a step of the load generator that has no report, and return its output."""
     with cleaning_up() as cleanup:
-        GoClient(cleanup, brokers.addresses, topic, f"{LONG_TIMEOUT} -only {step}").wait()
+        return GoClient(cleanup, brokers.addresses, topic, f"{LONG_TIMEOUT} -only {step}").wait()
 
 
 def warm_up_topics(brokers: Brokers, topics: list[str], flags: str) -> None:
@@ -46,6 +46,15 @@ def warm_up_topics(brokers: Brokers, topics: list[str], flags: str) -> None:
     """
     for report in run_go_clients(brokers.addresses, topics, flags):
         brokers.stored_bytes[report.topic] += report.value_bytes
+
+
+def fill_topic(brokers: Brokers, topic: str, mib: int, flags: str = "-linger 5ms") -> None:
+    """Write about this much at full speed, and wait until the volumes are idle."""
+    # The client needs a multiple of -batch.
+    records = mib * MIB // VALUE_BYTES // 30 * 30
+    warm_up_topics(brokers, [topic], f"{flags} -records {records} {LONG_TIMEOUT}")
+    brokers.sync()
+    brokers.wait_until_idle()
 
 
 def measure_writes(brokers: Brokers, produce: Callable[[], list[Report]]) -> Figures:

@@ -81,6 +81,15 @@ def run(*command: str | Path) -> str:
     return subprocess.check_output(command, text=True, start_new_session=True).strip()
 
 
+def start_helper(cleanup: ExitStack, source: str, *arguments: str | float | Path) -> None:
+    """Compile and start a C program of this directory, and wait until it prints that it is ready."""
+    program = create_directory(cleanup) / Path(source).stem
+    run("cc", "-O2", "-pthread", "-o", program, Path(__file__).with_name(source), "-lm")
+    process = spawn(cleanup, [program, *map(str, arguments)])
+    if not (process.stdout and process.stdout.readline()):
+        raise RuntimeError(f"{program.name} failed; see docs/benchmarks.md for the kernel features it needs")
+
+
 def spawn(
     cleanup: ExitStack,
     command: Sequence[str | Path],

@@ -2,10 +2,10 @@
 
 import os
 from contextlib import ExitStack, suppress
-from dataclasses import dataclass
+from dataclasses import astuple, dataclass
 from pathlib import Path
 
-from sandbox import deferring_signals, run
+from sandbox import deferring_signals, run, start_helper
 
 KIB, MIB, GIB = 1 << 10, 1 << 20, 1 << 30
 SECTOR_BYTES = 512
@@ -14,7 +14,18 @@ QUEUE_SETTINGS = {
     "write_cache": "write through",
     # The usual default. That of a loop device can be much larger, which would hide scattered reads.
     "read_ahead_kb": "128",
+    # A network volume counts a larger request as several.
+    "max_sectors_kb": "256",
 }
+
+
+@dataclass(frozen=True)
+class Limits:
+    """The allowances of a volume, which reads and writes share, and the latency of each request."""
+
+    iops: int
+    bytes_per_second: int
+    latency_secs: float
 
 
 @dataclass(frozen=True)
@@ -38,31 +49,27 @@ class DeviceCounters:
 class Volume:
     """A mounted, initially empty volume. Its sparse image is beside the mount point."""
 
-    def __init__(self, cleanup: ExitStack, path: Path, size_gib: int) -> None:
+    def __init__(self, cleanup: ExitStack, path: Path, size_gib: int, limits: Limits | None) -> None:
         """Create and mount the volume, until `cleanup` ends."""
         self.path, image = path, path.with_suffix(".img")
         path.mkdir()
         with image.open("wb") as file:
             file.truncate(size_gib * GIB)
-        with deferring_signals():
+        # Lazy initialization would write in the background, during the measurements.
+        run("mkfs.ext4", "-q", "-b4096", "-m0", "-Elazy_itable_init=0,lazy_journal_init=0,nodiscard", image)
+        with deferring_signals(), ExitStack() as attaching:
+            if limits:
+                start_helper(cleanup, "limit-image.c", image, *astuple(limits))
+                attaching.callback(run, "umount", "--lazy", image)
             # Without direct I/O, the image's own page cache would serve the cold reads.
             device = Path(run("losetup", "--find", "--show", "--direct-io=on", image))
             # An open device is detached when its last user closes it. Not even SIGKILL can then leak
             # the device or the image, and no other process gets the device before its settings are restored.
             cleanup.enter_context(device.open("rb"))
             run("losetup", "--detach", device)
+            attaching.close()
             image.unlink()
             self.sysfs = Path("/sys/block", device.name)
-            self.device_number = (self.sysfs / "dev").read_text().strip()
-            # Lazy initialization would write in the background, during the measurements.
-            run(
-                "mkfs.ext4",
-                "-q",
-                "-b4096",
-                "-m0",
-                "-Elazy_itable_init=0,lazy_journal_init=0,nodiscard",
-                device,
-            )
             for name, value in QUEUE_SETTINGS.items():
                 setting = self.sysfs / "queue" / name
                 cleanup.callback(setting.write_text, setting.read_text())

@@ -13,6 +13,8 @@
 // With -operation, which is for restarts and reassignments, the measurement lasts until standard input is closed.
 //
 // With -only, it performs one step and writes no records. Of those steps, only `read` prints the two lines.
+// `configure` applies -settings, `size` prints the bytes of the topic's replicas, and `describe` prints the
+// partitions of all topics as JSON.
 package main
 
 import (
@@ -52,14 +54,16 @@ var (
 	replicas    = flag.Int("replicas", 3, "replication factor of a new topic")
 	compression = flag.String("compression", "none", "none, gzip, snappy, lz4 or zstd; with a codec, values are JSON text")
 	batch       = flag.Int("batch", 1, "records that are sent at once with the same key; -linger keeps them in one batch")
+	keys        = flag.Int64("keys", 0, "if positive, the number of distinct keys")
 	batchBytes  = flag.Int("batch-bytes", 1_000_012, "maximum size of a batch before compression")
 	transaction = flag.Int("transaction", 0, "if positive, commit transactions of this many records, and count those instead of records")
 	replay      = flag.Int64("replay", 0, "if positive, fill the topic to this many records, and measure reading it repeatedly")
 	backlog     = flag.String("drain", "", "measure while a consumer reads all of this topic, and ignore -for")
 	cutoff      = flag.Duration("cutoff", 0, "if positive, the longest wait for outstanding records after the measurement")
 	operation   = flag.Bool("operation", false, "measure until standard input ends, at most -for, with the default metadata backoff")
+	refresh     = flag.Bool("quick-refresh", false, "with -operation, keep the short metadata backoff of the other loads")
 	retention   = flag.Bool("expect-deletion", false, "fail unless retention deletes records during the load")
-	only        = flag.String("only", "", "create or delete the topic, or read it once; -for is then a timeout")
+	only        = flag.String("only", "", "one step: create, configure, delete, read, size or describe; -for is then a timeout")
 )
 
 var codecs = map[string]kgo.CompressionCodec{
@@ -102,8 +106,8 @@ func parseFlags() {
 		log.Fatal("-transaction cannot be combined with -rate, -consumers, -in-flight or -batch")
 	case *total > 0 && (*transaction > 0 || *cutoff > 0 || *operation || *backlog != "" || *total%*batch != 0):
 		log.Fatal("-records must be a multiple of -batch, and cannot be combined with -transaction, -cutoff, -operation or -drain")
-	case !slices.Contains([]string{"", "create", "delete", "read"}, *only):
-		log.Fatal("-only must be create, delete or read")
+	case !slices.Contains([]string{"", "create", "configure", "delete", "read", "size", "describe"}, *only):
+		log.Fatal("-only must be create, configure, delete, read, size or describe")
 	}
 }
 
@@ -117,6 +121,15 @@ func main() {
 	case "delete":
 		_, err := admin.DeleteTopic(context.Background(), *topic)
 		check("deleting the topic", err)
+		return
+	case "configure":
+		configureTopic(admin)
+		return
+	case "size":
+		printSize(admin)
+		return
+	case "describe":
+		printPartitions(admin)
 		return
 	case "read":
 		printReport(measureRead(listOffsets(admin, *topic)))
@@ -179,7 +192,7 @@ func printReport(result report) {
 
 func connect(options ...kgo.Opt) *kgo.Client {
 	options = append(options, kgo.SeedBrokers(strings.Split(*brokers, ",")...))
-	if !*operation {
+	if !*operation || *refresh {
 		// By default, the client waits for seconds before it looks for the leaders of a new topic again.
 		options = append(options, kgo.MetadataMinAge(retryBackoff))
 	}

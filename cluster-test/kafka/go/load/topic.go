@@ -2,8 +2,12 @@ package main
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
+	"fmt"
 	"log"
+	"maps"
+	"os"
 	"strconv"
 	"strings"
 	"time"
@@ -21,12 +25,18 @@ const (
 // offsetRange holds the log start and end offsets of every partition of a topic.
 type offsetRange struct{ start, end kadm.ListedOffsets }
 
-func createTopic(admin *kadm.Client) {
-	configs := map[string]*string{"min.insync.replicas": new(strconv.Itoa(*replicas/2 + 1))}
+func parseSettings() map[string]*string {
+	configs := map[string]*string{}
 	for setting := range strings.FieldsFuncSeq(*settings, func(r rune) bool { return r == ',' }) {
 		name, value, _ := strings.Cut(setting, "=")
 		configs[name] = &value
 	}
+	return configs
+}
+
+func createTopic(admin *kadm.Client) {
+	configs := map[string]*string{"min.insync.replicas": new(strconv.Itoa(*replicas/2 + 1))}
+	maps.Copy(configs, parseSettings())
 	// A new Kafka cluster rejects the replication factor until all brokers have registered.
 	retry("creating the topic", func() error {
 		_, err := admin.CreateTopic(context.Background(), int32(*partitions), int16(*replicas), configs, *topic)
@@ -38,6 +48,38 @@ func createTopic(admin *kadm.Client) {
 		}
 		return nil
 	})
+}
+
+func configureTopic(admin *kadm.Client) {
+	var changes []kadm.AlterConfig
+	for name, value := range parseSettings() {
+		changes = append(changes, kadm.AlterConfig{Name: name, Value: value})
+	}
+	responses, err := admin.AlterTopicConfigs(context.Background(), changes, *topic)
+	check("configuring the topic", err)
+	check("configuring the topic", responses[0].Err)
+}
+
+func printSize(admin *kadm.Client) {
+	brokers, err := admin.DescribeAllLogDirs(context.Background(), nil)
+	check("describing the log directories", err)
+	var bytes int64
+	for _, directories := range brokers {
+		directories.EachPartition(func(replica kadm.DescribedLogDirPartition) {
+			if replica.Topic == *topic {
+				bytes += replica.Size
+			}
+		})
+	}
+	fmt.Println(bytes)
+}
+
+func printPartitions(admin *kadm.Client) {
+	topics, err := admin.ListTopics(context.Background())
+	check("listing the topics", err)
+	partitions := []kadm.PartitionDetail{}
+	topics.EachPartition(func(partition kadm.PartitionDetail) { partitions = append(partitions, partition) })
+	check("printing the partitions", json.NewEncoder(os.Stdout).Encode(partitions))
 }
 
 // listOffsets waits until every partition has a leader.

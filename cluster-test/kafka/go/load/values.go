@@ -43,6 +43,9 @@ func newValuePool() valuePool {
 func (pool valuePool) newRecord(key, number int64, due time.Duration) *kgo.Record {
 	value := slices.Clone(pool[int(number)*(*size)%(len(pool)-*size):][:*size])
 	binary.BigEndian.PutUint64(value, uint64(due))
+	if *keys > 0 {
+		key %= *keys
+	}
 	return &kgo.Record{Topic: *topic, Key: strconv.AppendInt(nil, key, 10), Value: value}
 }
 
