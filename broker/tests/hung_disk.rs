@@ -65,6 +65,7 @@ async fn start_cluster(demotes_slow_brokers: bool) -> (Vec<TestBroker>, Vec<Arc<
         });
         let mut env = support::environment(device.disk.clone(), Clock::system(), Arc::new(TcpNet));
         env.io = BlockingIoRunner::new(device.clone());
+        env.disk_scheduler = engine::runtime::DiskScheduler::new(env.io.clone());
         (Box::pin(support::start_in(frontends(&config), config, env)).await.unwrap(), device)
     };
     let (brokers, devices): (Vec<_>, _) =

@@ -19,7 +19,6 @@ SETTINGS = SMALL_BROKER_SETTINGS | {
     # An overloaded machine must not cause leader changes, which some clients report as errors.
     "peer.beat_ms": "500ms",
     "peer.dead_ms": "10s",
-    "cluster.demote_slow_brokers": "false",
 }
 SHELL_OVERRIDES = """
 scp() { local to=${*: -1}; to=${to#root@}; cp "${@:1:$#-1}" "${to%:/etc/altair/}/"; }

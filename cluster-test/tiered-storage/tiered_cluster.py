@@ -29,8 +29,6 @@ class TieredCluster(Cluster):
         self.proxy, self.prefix, self.rest = proxy, uuid.uuid4().hex, RestApi(self)
         self.settings |= {
             "cluster.rebalance": "false",
-            # A broker that is demoted on a busy machine would reject the leadership that a scenario gives it.
-            "cluster.demote_slow_brokers": "false",
             "remote_storage.url": f"s3://{bucket.NAME}/{self.prefix}",
             "remote_storage.endpoint": proxy.endpoint,
         }

@@ -23,7 +23,7 @@ use crate::types::{
 };
 use crate::wal::error::WalError;
 use crate::wal::group_state::{EntrySlot, WalGroup, encode_body};
-use crate::wal::request_queue::{AppendCallback, CompletionNotifier, WalOp, WalRequest};
+use crate::wal::request::{AppendCallback, CompletionNotifier, WalOp, WalRequest};
 use crate::wal::shared_state::WalShared;
 use crate::wal_event_observer::{GroupReplicaId, WalEvent};
 

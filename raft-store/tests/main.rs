@@ -10,6 +10,7 @@ mod common;
 mod corruption;
 mod crash;
 mod erasure;
+mod fair_queue;
 mod missing_data;
 mod openraft_suite;
 mod relocation;

@@ -529,6 +529,12 @@ async fn writers_wait_while_a_hung_disk_has_a_full_queue() {
         tokio::task::yield_now().await;
     }
     assert_eq!(queued, 64);
+    while queued < 500 && wal.budget().acquire(32 << 10).now_or_never().is_some() {
+        log.append([entry(1, queued, &body[..32 << 10])], IOFlushed::noop()).await.unwrap();
+        queued += 1;
+        tokio::task::yield_now().await;
+    }
+    assert_eq!(queued - 64, 256, "small requests have a further 8 MiB");
     let (hung, mut waiting) = (wal.pending_write(), Box::pin(wal.budget().acquire(1)));
     assert!(hung.is_some() && (&mut waiting).now_or_never().is_none());
     writer.step(WriterStepWaitMode::NonBlocking);

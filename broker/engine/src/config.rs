@@ -173,9 +173,9 @@ section! {
         /// How often the [background scrub](scrub.md) verifies each replica and the broker's own files. `none`
         /// turns it off.
         pub scrub_interval_ms: Option<u64> as OptionalMillis [AllowedRange::AtLeast(SECOND)] = Some(7 * DAY);
-        /// Highest read rate of the background scrub, in bytes per second. The scrub reads more slowly if it can
-        /// still finish within half of its interval.
-        pub scrub_bytes_per_second: u64 as ByteSizeSetting [AllowedRange::AtLeast(64 * KIB)] = 64 * MIB;
+        /// Upper limit for the read rate of the background scrub, in bytes per second. The scrub reads no faster than it
+        /// must to finish within half of its interval, and [yields to clients](operations.md#a-busy-disk).
+        pub scrub_bytes_per_second: Option<u64> as OptionalSize [AllowedRange::AtLeast(64 * KIB)] = None;
     }
 }
 
@@ -200,8 +200,9 @@ section! {
         /// memory limit below 2 GiB, the default is an eighth of that limit.
         pub cache_bytes: u64 as ByteSizeSetting [AllowedRange::Between(16 * MIB, 1024 * GIB)] =
             (memory_limit().bytes / 8).clamp(16 * MIB, 256 * MIB);
-        /// Rate limit for uploads, in bytes per second. Shared by all partitions that this broker leads.
-        pub upload_bytes_per_second: u64 as ByteSizeSetting [AllowedRange::AtLeast(64 * KIB)] = 64 * MIB;
+        /// Upper limit for uploads, in bytes per second. Shared by all partitions that this broker leads. Uploads
+        /// [yield the disk to clients](operations.md#a-busy-disk) without it, so set it only to spare the network.
+        pub upload_bytes_per_second: Option<u64> as OptionalSize [AllowedRange::AtLeast(64 * KIB)] = None;
         /// Never upload or delete objects. Set it while you move the objects to another URL, and in a cluster that
         /// is started from copies of another cluster's data directories.
         pub read_only: bool as BoolSetting [AllowedRange::Any] = false;
@@ -253,10 +254,11 @@ section! {
         pub lag_max_bytes: u64 as ByteSizeSetting [AllowedRange::AtLeast(KIB)] = 4 * MIB;
         /// Maximum time that a replica can lag behind its leader and still be in sync.
         pub lag_max_ms: u64 as MillisSetting [AllowedRange::Between(100, HOUR)] = 10 * SECOND;
-        /// Rate limit for copying data from other brokers, in bytes per second. Shared by all new and
+        /// Upper limit for copying data from other brokers, in bytes per second. Shared by all new and
         /// recovering replicas on this broker. The records that arrive during a copy are
-        /// [exempt](operations.md#followers-that-fall-behind). Compaction is limited to the same rate.
-        pub copy_bytes_per_second: u64 as ByteSizeSetting [AllowedRange::AtLeast(64 * KIB)] = 64 * MIB;
+        /// [exempt](operations.md#followers-that-fall-behind). Compaction is limited to the same rate. Both
+        /// [yield the disk to clients](operations.md#a-busy-disk) without it, so set it only to spare the network.
+        pub copy_bytes_per_second: Option<u64> as OptionalSize [AllowedRange::AtLeast(64 * KIB)] = None;
     }
 }
 

@@ -15,8 +15,8 @@ use clap::Args;
 use disk::Disk;
 use disk::faulty::FaultyDisk;
 use engine::runtime::{
-    BrokerEventReporter, Clock, Env, FatalShutdown, Random, TaskScope, TcpNet, WalDriver, WorkerStandbys,
-    disk_io, memory_limit,
+    BrokerEventReporter, Clock, DiskScheduler, Env, FatalShutdown, Random, TaskScope, TcpNet, WalDriver,
+    WorkerStandbys, disk_io, memory_limit,
 };
 use rustix::process::{Resource, Rlimit, getrlimit, set_parent_process_death_signal, setrlimit};
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -115,6 +115,7 @@ async fn run_broker(loaded: LoadedConfig) -> anyhow::Result<()> {
     let env = Env {
         disk,
         io: disk_io(),
+        disk_scheduler: DiskScheduler::new(disk_io()),
         net: Arc::new(TcpNet),
         clock: Clock::system(),
         random: Random::from_os().context("seeding the random number generator")?,

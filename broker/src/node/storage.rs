@@ -14,7 +14,7 @@ use super::start_error::BrokerStartError;
 use crate::config::{BrokerConfig, StorageMode, open_remote_store};
 use crate::disk_encryption::EncryptedDataDir;
 use engine::raft::read_last_time;
-use engine::runtime::{BrokerEventReporter, Env, TaskScope, WalDriver};
+use engine::runtime::{Env, TaskScope, WalDriver};
 
 /// With `storage.mode: memory`, WAL files occupy RAM, so the broker uses fewer and smaller files.
 const MEMORY_WAL_FILE_BYTES: u64 = 32 << 20;
@@ -61,7 +61,7 @@ pub(super) async fn open_storage(
             open_remote_store(&config.remote_storage).map_err(|error| invalid(error.message))?;
     }
     let (root, broker, wal_config) =
-        (config.storage.data_dir.clone(), config.node.id, wal_config(config, &env.probe));
+        (config.storage.data_dir.clone(), config.node.id, wal_config(config, env));
     let key_source = config.encryption.sources().next().filter(|_| config.storage.mode == StorageMode::Disk);
     let (raw, host) = (env.clone(), configured_host_name(&config.peer.advertise).to_owned());
     let open = move || {
@@ -220,7 +220,7 @@ fn log_recovery(recovery: &WalRecoveryResult) {
     }
 }
 
-fn wal_config(config: &BrokerConfig, probe: &BrokerEventReporter) -> WalConfig {
+fn wal_config(config: &BrokerConfig, env: &Env) -> WalConfig {
     let storage = &config.storage;
     let (file_bytes, pool_files) = match storage.mode {
         StorageMode::Disk => {
@@ -242,7 +242,8 @@ fn wal_config(config: &BrokerConfig, probe: &BrokerEventReporter) -> WalConfig {
             bytes: storage.reject_free_bytes,
             percent: u64::from(storage.reject_free_percent),
         },
-        observer: probe.wal_observer(),
+        observer: env.probe.wal_observer(),
+        scheduler: Some(env.disk_scheduler.clone()),
         ..WalConfig::default()
     }
 }

@@ -174,12 +174,9 @@ async fn stopping_leader_waits_for_a_client_that_was_idle_during_the_transfer() 
     assert!(open_for >= Duration::from_millis(500), "the connection was closed after {open_for:?}");
 }
 
-/// Starts three brokers with the topic `orders`, whose leader is neither demoted nor declared dead on a busy machine.
+/// Starts three brokers with the topic `orders`, whose leader is not declared dead on a busy machine.
 async fn cluster_with_stable_leader() -> Vec<TestBroker> {
-    let brokers = cluster_with(3, |config| {
-        (config.cluster.demote_slow_brokers, config.peer.dead_ms) = (false, 30_000);
-    })
-    .await;
+    let brokers = cluster_with(3, |config| config.peer.dead_ms = 30_000).await;
     let topic = json!({"name": "orders", "partitions": 1, "replication_factor": 3});
     assert_eq!(send(http(&brokers[0]), "POST /api/v1/topics", topic).await.0, 201);
     brokers

@@ -29,6 +29,7 @@ fn open(addresses: &[SocketAddr], login: Option<(&str, &str)>) -> Arc<dyn Source
     let env = Env {
         disk: Arc::new(disk::faulty::FaultyDisk::without_crashes()),
         io: disk_io(),
+        disk_scheduler: engine::runtime::DiskScheduler::new(disk_io()),
         net: Arc::new(TcpNet),
         clock: Clock::system(),
         random: Random::from_seed(1),

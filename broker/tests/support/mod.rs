@@ -102,6 +102,7 @@ pub fn environment(disk: Arc<dyn disk::Disk>, clock: Clock, net: Arc<dyn engine:
     Env {
         disk,
         io: disk_io(),
+        disk_scheduler: engine::runtime::DiskScheduler::new(disk_io()),
         net,
         clock,
         random: Random::from_os().unwrap(),

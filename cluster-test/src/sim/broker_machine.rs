@@ -348,15 +348,12 @@ impl SimBrokerMachine {
         let seed = self.context.plan.derive_seed(u64::from(self.id), boot_number);
         let device_tasks = self.disk_pause.task_scope(fatal.clone());
         let latency = Random::from_seed(seed ^ 0x10);
+        let (pause, speed) = (self.disk_pause.clone(), self.context.plan.disk_speed);
+        let io = disk_latency::create_io(device_tasks, pause, self.disk.clone(), latency, speed);
         let env = Env {
             disk: Arc::new(self.disk.clone()),
-            io: disk_latency::create_io(
-                device_tasks,
-                self.disk_pause.clone(),
-                self.disk.clone(),
-                latency,
-                self.context.plan.max_disk_latency_ms,
-            ),
+            disk_scheduler: engine::runtime::DiskScheduler::new(io.clone()),
+            io,
             net: Arc::new(SimNet(self.firewall.clone())),
             clock: self.wall_clock(),
             random: Random::from_seed(seed),

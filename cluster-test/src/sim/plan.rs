@@ -11,6 +11,7 @@ use broker::config::BrokerConfig;
 use engine::config::StorageConfig;
 use engine::runtime::Random;
 
+use super::disk_latency::DiskSpeed;
 use super::encrypted_brokers;
 use super::fault_kinds::FaultKind;
 use super::random::pick;
@@ -54,8 +55,7 @@ pub(super) struct SimPlan {
     pub(super) metadata_voters: u32,
     /// Length of a tick: 1 ms for a quarter of the seeds, 5 ms for the rest.
     pub(super) tick: Duration,
-    /// Maximum latency of an I/O job on a healthy disk, in milliseconds.
-    pub(super) max_disk_latency_ms: u64,
+    pub(super) disk_speed: DiskSpeed,
     /// Storage sizes and intervals for all brokers.
     pub(super) settings: StorageSettings,
     /// Retention of the workload topic. It is longer than the run, so no record may be deleted, and shorter
@@ -197,7 +197,7 @@ impl StorageSettings {
         if self.has_low_limits {
             config.storage.page_cache_bytes = MIB;
             config.storage.reject_free_percent = 0;
-            config.storage.scrub_bytes_per_second = MIB;
+            config.storage.scrub_bytes_per_second = Some(MIB);
             config.replica.lag_max_bytes = MIB;
         }
     }
@@ -307,7 +307,7 @@ impl SimPlan {
             faults.kinds.retain(|kind, _| config.forced_faults.contains(kind));
         }
         let tick = Duration::from_millis(if random.range(0..4) == 0 { 1 } else { 5 });
-        let max_disk_latency_ms = random.range(0..3);
+        let max_latency_ms = random.range(0..3);
         let settings = StorageSettings::generate(&random);
         let mut workload = WorkloadPlan::generate(&random);
         workload.maybe_add_queue(seed, config.force_queue);
@@ -316,7 +316,7 @@ impl SimPlan {
             nodes,
             metadata_voters: voters,
             tick,
-            max_disk_latency_ms,
+            disk_speed: DiskSpeed { max_latency_ms, bytes_per_second: pick_disk_bandwidth(seed) },
             settings,
             retention: config.duration + MAX_OTHER_PHASES_DURATION,
             replace_after: pick_replace_after(seed),
@@ -411,6 +411,11 @@ impl SimPlan {
 /// Picks the replica replacement delay, which is sometimes shorter than a broker's downtime.
 fn pick_replace_after(seed: u64) -> Duration {
     Duration::from_secs(pick(&Random::from_seed(seed ^ 0x6E9), &[1, 3, 600]))
+}
+
+/// At the lowest bandwidth, the zeros of the largest WAL file occupy the device for half a second.
+fn pick_disk_bandwidth(seed: u64) -> Option<u64> {
+    pick(&Random::from_seed(seed ^ 0xD15C), &[None, Some(125 * MIB), Some(32 * MIB), Some(16 * MIB)])
 }
 
 #[cfg(test)]

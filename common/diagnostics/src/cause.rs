@@ -99,6 +99,7 @@ causes! {
     FlappingMember: "flapping-member", Slows, "A member repeatedly leaves and rejoins, causing rebalances.";
     Quota: "quota", Slows, "Clients are throttled by a quota.";
     RateLimited: "rate-limited", Slows, "At its rate limit, a queue needs more than an hour to deliver its backlog.";
+    VolumeAtLimit: "volume-at-limit", Slows, "A broker's volume is at its limit of bandwidth or requests.";
     SlowDisk: "slow-disk", Slows, "A broker's disk has high fsync latency.";
     LeaderFarAway: "leader-far-away", Slows, "Network latency between a leader and its followers is high.";
     HotKey: "hot-key", Slows, "Most records of a partition have the same key.";

@@ -146,6 +146,8 @@ facts! {
         disk: Option<Disk>,
         /// The fsync latency of the broker's disk.
         syncs: Option<FsyncStats>,
+        /// The load of the disk, if it was at its limit for a third of the last 30 seconds.
+        saturation: Option<VolumeSaturation>,
         /// The round-trip time to each other broker, by broker id, in microseconds.
         round_trips_us: BTreeMap<u32, u64>,
         /// The skew of the broker's clock relative to the other brokers, in milliseconds.
@@ -194,6 +196,18 @@ facts! {
         mean_us: u64,
         /// Maximum latency, in microseconds.
         slowest_us: u64,
+    }
+
+    /// The load of a disk while it was at its limit.
+    VolumeSaturation {
+        /// Reads and writes together.
+        bytes_per_second: u64,
+        /// Requests of at most 256 KiB.
+        requests_per_second: u64,
+        /// The work that took most of the disk's time, named as in the metrics.
+        largest_user: String,
+        /// That work's share of the time.
+        largest_user_percent: u64,
     }
 
     /// Facts about a partition.

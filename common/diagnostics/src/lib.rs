@@ -18,7 +18,7 @@ pub use cause::{Cause, CauseImpact, Certainty, Code};
 pub use cluster_snapshot::{
     BlockingQueueRecord, Broker, BrokerLiveness, ClientRejection, ConsumerProgress, CrashSuspect, Disk,
     Endpoint, Facts, FsyncStats, Group, KeyShare, MembershipChange, MirroredTopic, Partition, Queue, Reader,
-    RejectedRecords, ReplicationStatus, TieringProblem, Transaction, WriteStats,
+    RejectedRecords, ReplicationStatus, TieringProblem, Transaction, VolumeSaturation, WriteStats,
 };
 pub use condition::{ConditionScope, HealthCondition, HealthLevel};
 pub use diagnosis::{Diagnosis, SubjectHealth, SubjectSummary};

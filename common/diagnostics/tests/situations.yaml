@@ -404,6 +404,17 @@
       3: { leaders: 2, syncs: { count: 90, mean_us: 2500, slowest_us: 9000 } }
 
 - explain: cluster
+  expect: volume-at-limit
+  facts:
+    brokers:
+      1: { leaders: 2, syncs: { count: 90, mean_us: 2000, slowest_us: 9000 } }
+      2:
+        leaders: 2
+        syncs: { count: 90, mean_us: 41000, slowest_us: 90000 }
+        saturation: { bytes_per_second: 131072000, requests_per_second: 640, largest_user: read_ahead, largest_user_percent: 71 }
+      3: { leaders: 2, syncs: { count: 90, mean_us: 2500, slowest_us: 9000 } }
+
+- explain: cluster
   expect: slow-disk
   facts: *slow-disk
 

@@ -9,7 +9,7 @@ use tokio::sync::oneshot;
 
 use super::Wal;
 use super::error::WalError;
-use super::request_queue::{CompletionNotifier, WalOp, WalRequest};
+use super::request::{CompletionNotifier, WalOp, WalRequest};
 use super::retained_checkpoints::{CheckpointReport, RetainedCheckpoints};
 use super::shared_state::WalShared;
 use crate::checkpoint_format::{ReplicaFlushPosition, WalCheckpoint};

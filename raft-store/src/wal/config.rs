@@ -1,6 +1,7 @@
 //! Configuration of the write-ahead log.
 
 use disk::FreeSpaceReserve;
+use disk_scheduler::DiskScheduler;
 
 use super::error::WalError;
 use super::file_format;
@@ -49,6 +50,8 @@ pub struct WalConfig {
     pub disk_reserve: FreeSpaceReserve,
     /// Receives the events of the WAL. Default: no listener.
     pub observer: WalEventObserver,
+    /// The scheduler that the WAL shares with the other users of its disk. Default: one of its own.
+    pub scheduler: Option<DiskScheduler>,
 }
 
 impl Default for WalConfig {
@@ -65,6 +68,7 @@ impl Default for WalConfig {
             relocate_after_files: 8,
             disk_reserve: FreeSpaceReserve::default(),
             observer: WalEventObserver::default(),
+            scheduler: None,
         }
     }
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use disk::{locked, saturating_usize};
+use disk_scheduler::DiskWork;
 
 use super::error::WalError;
 use super::file_format::FRAME_HEADER_LEN;
@@ -37,7 +38,7 @@ impl WalShared {
         }
         loop {
             let (shared, group, lookups) = (Arc::clone(self), Arc::clone(group), lookups.clone());
-            match self.io.run(move || shared.load_entries(&group, lookups)).await {
+            match self.scheduler.run(DiskWork::CatchUp, move || shared.load_entries(&group, lookups)).await {
                 // Retry, because resource exhaustion does not mean that entries are lost, and openraft treats
                 // any storage error as fatal to the group.
                 Err(error) if error.is_resource_exhausted() => tokio::time::sleep(READ_RETRY_BACKOFF).await,

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::Wal;
 use super::error::WalError;
 use super::group_state::{self, WalGroup};
-use super::request_queue::{CompletionNotifier, WalOp, WalRequest};
+use super::request::{CompletionNotifier, WalOp, WalRequest};
 use super::shared_state::WalShared;
 use crate::types::LogPosition;
 

@@ -3,6 +3,8 @@
 
 use std::sync::Arc;
 
+use disk_scheduler::DiskWork;
+
 use disk::DiskError;
 
 use super::{Wal, WalError};
@@ -30,7 +32,11 @@ impl Wal {
 
     async fn roll_to_new_file(&self) -> Result<(), WalError> {
         let shared = Arc::clone(&self.shared);
-        let replaced = self.shared.io.run(move || shared.files.replace_recycled_spares()).await;
+        let replaced = self
+            .shared
+            .scheduler
+            .run(DiskWork::Cleanup, move || shared.files.replace_recycled_spares())
+            .await;
         replaced.map_err(|error| self.to_wal_error(error))?;
         // The writer may be rotating to a recycled file that it took before.
         self.wait_durable().await?;

@@ -9,7 +9,7 @@ use mutant::Mutant;
 
 use super::file_format::{self, BLOCK_SIZE, FRAME_HEADER_LEN, FrameHeader, FrameKind, WriteStartFrameBody};
 use super::group_state::WalGroup;
-use super::request_queue::{WalOp, WalRequest};
+use super::request::{WalOp, WalRequest};
 use super::shared_state::WalShared;
 use super::write_buffer::{LARGE_BODY_BYTES, WriteBuffer};
 use crate::Vote;
@@ -215,7 +215,7 @@ impl FrameEncoder {
             }
             WalOp::Create { group } => self.put_create(group, groups),
             WalOp::Delete { group } => self.put_delete(group, groups),
-            WalOp::Barrier | WalOp::CaptureCheckpoint { .. } => {}
+            WalOp::Barrier | WalOp::GroupBarrier { .. } | WalOp::CaptureCheckpoint { .. } => {}
         }
     }
 

@@ -25,6 +25,7 @@ mod entry_reader;
 mod entry_relocation;
 mod erasure;
 pub(crate) mod error;
+mod fair_queue;
 pub(crate) mod file_format;
 mod file_manager;
 mod frame_encoder;
@@ -35,7 +36,8 @@ pub(crate) mod group_state;
 mod recovery;
 mod recovery_result;
 mod replay;
-pub(crate) mod request_queue;
+pub(crate) mod request;
+mod request_queue;
 mod retained_checkpoints;
 pub(crate) mod shared_state;
 mod space_budget;
@@ -48,8 +50,10 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
+use std::task::{Context, Poll};
 
 use disk::{BlockingIoRunner, Disk, DiskError};
+use disk_scheduler::DiskScheduler;
 use tokio::sync::watch;
 use uuid::Uuid;
 
@@ -60,7 +64,9 @@ use crate::types::SupportedRaftTypeConfig;
 
 pub use config::{DirectIoMode, WalConfig};
 pub use error::WalError;
+pub use fair_queue::LIGHT_WRITER_BYTES;
 pub use recovery_result::{RecoveredGroup, RecoveryReport, WalRecoveryResult};
+pub use request_queue::WriteLatencySample;
 pub use retained_checkpoints::CheckpointReport;
 pub(crate) use shared_state::WalShared;
 pub use space_budget::{WalSpaceBudget, WalSpacePermit};
@@ -69,7 +75,8 @@ pub use writer_loop::{WalThread, drive_in_task, drive_in_thread};
 
 use file_manager::WalFiles;
 use group_state::{WalGroup, WalGroupState};
-use request_queue::{RequestQueue, WalOp};
+use request::WalOp;
+use request_queue::RequestQueue;
 
 /// Maximum number of groups listed in [`WalPressure`].
 const OLDEST_GROUPS_MAX: usize = 16;
@@ -156,10 +163,11 @@ impl Wal {
             acknowledged_lsn: AtomicU64::new(if config.fsync { recovered_lsn } else { 0 }),
             root: root.to_path_buf(),
             disk,
+            scheduler: config.scheduler.clone().unwrap_or_else(|| DiskScheduler::new(io.clone())),
             io,
             files,
             budget: WalSpaceBudget::new(config.max_outstanding_bytes - config.reserved_bytes)
-                .with_queue_limit(queue.is_full.subscribe()),
+                .with_queue_limit(queue.fill_level.subscribe()),
             queue,
             metrics: WalMetrics::default(),
             cached_bytes: AtomicU64::new(0),
@@ -307,7 +315,7 @@ impl Wal {
     /// Returns the mean duration of the writes since the previous call, including a pending one, or `None` if there
     /// were none. Each write is weighted by its duration, because a longer write delays more requests.
     #[must_use]
-    pub fn sample_write_latency(&self) -> Option<std::time::Duration> {
+    pub fn sample_write_latency(&self) -> Option<WriteLatencySample> {
         self.shared.queue.sample_write_latency()
     }
 
@@ -349,6 +357,32 @@ impl Wal {
     /// Fails if the WAL has failed or is closed.
     pub async fn wait_durable(&self) -> Result<(), WalError> {
         self.shared.wait_durable().await
+    }
+
+    /// Like [`Wal::wait_durable`], but does not wait for the backlog of other groups.
+    ///
+    /// # Errors
+    /// As [`Wal::wait_durable`].
+    pub async fn wait_group_durable(&self, group: u64) -> Result<(), WalError> {
+        self.shared.submit_and_wait(WalOp::GroupBarrier { group }).await
+    }
+
+    /// Returns `Pending` while the disk is saturated and the group has much queued, so that the heaviest writers wait
+    /// in front of the queue instead of in it. If the disk hangs, only another call notices that the wait has ended.
+    pub fn poll_room_for_proposal(&self, group: u64, context: &Context<'_>) -> Poll<()> {
+        self.shared.queue.poll_room_for_proposal(group, context)
+    }
+
+    /// Returns true if the disk responds, but so much is queued that the heaviest writers should wait.
+    #[must_use]
+    pub fn is_saturated(&self) -> bool {
+        self.shared.queue.is_saturated()
+    }
+
+    /// Returns the scheduler of the WAL's disk.
+    #[must_use]
+    pub fn disk_scheduler(&self) -> &DiskScheduler {
+        &self.shared.scheduler
     }
 
     /// Returns false if a power failure can lose the acknowledged data entries of partitions.

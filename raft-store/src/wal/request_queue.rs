@@ -4,165 +4,32 @@
 //! the [`WalSpaceBudget`](super::WalSpaceBudget). Everything else is limited by openraft, which waits for each vote
 //! and has a bounded number of appends in flight per group.
 
-use std::collections::{BTreeMap, VecDeque};
-use std::io;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll};
 use std::time::Duration;
 
-use bytes::Bytes;
 use disk::locked;
-use tokio::sync::{Notify, oneshot, watch};
+use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 use super::error::WalError;
-use super::file_format::{self, FRAME_HEADER_LEN};
-use super::group_state::WalGroup;
-use crate::checkpoint_format::WalCheckpoint;
-use crate::raft_type_codec::KIND_NORMAL;
-use crate::types::{LocalDurabilityNotifier, LogPosition, Vote};
+use super::fair_queue::FairQueue;
+use super::request::{WalOp, WalRequest};
+use super::space_budget::QueueFillLevel;
 
 /// Producers and peers wait while more bytes than this are queued. A leader's entries commit without its own disk,
 /// so nothing else would bound the queue of a slow or hung disk.
 const MAX_QUEUED_BYTES: u64 = 64 << 20;
-const METADATA_GROUP: u64 = 0;
-
-/// An operation for the WAL writer: either a frame to write or an action to perform between writes.
-pub(crate) enum WalOp {
-    Entry {
-        group: Arc<WalGroup>,
-        index: u64,
-        term: u64,
-        kind: u8,
-        append_id: u64,
-        body: Bytes,
-        crc: u32,
-        relocated: bool,
-        /// Whether this broker proposed the entry, in which case its consumers are likely to read it.
-        proposed_locally: bool,
-    },
-    Vote {
-        group: Arc<WalGroup>,
-        vote: Vote,
-    },
-    Truncate {
-        group: Arc<WalGroup>,
-        from: u64,
-    },
-    Purge {
-        group: Arc<WalGroup>,
-        upto: LogPosition,
-    },
-    Create {
-        group: Arc<WalGroup>,
-    },
-    Delete {
-        group: Arc<WalGroup>,
-    },
-    /// Completes once all previously submitted requests are durable. Writes no frame.
-    Barrier,
-    /// Captures the state of all groups at the current LSN for a checkpoint. Writes no frame.
-    CaptureCheckpoint {
-        id: u64,
-        reply: oneshot::Sender<WalCheckpoint>,
-    },
-}
-
-impl WalOp {
-    /// Returns the ID of the group that the operation applies to, if any.
-    pub(crate) fn group(&self) -> Option<u64> {
-        match self {
-            Self::Entry { group, .. }
-            | Self::Vote { group, .. }
-            | Self::Truncate { group, .. }
-            | Self::Purge { group, .. }
-            | Self::Create { group }
-            | Self::Delete { group } => Some(group.group),
-            Self::Barrier | Self::CaptureCheckpoint { .. } => None,
-        }
-    }
-
-    /// Returns `false` for the operations that a WAL without fsync may lose in a power failure: new data entries of
-    /// partitions, and purges. Losing any other would let a replica vote twice, or roll back the metadata.
-    pub(crate) fn must_be_durable(&self) -> bool {
-        match self {
-            Self::Entry { group, kind, .. } => group.group == METADATA_GROUP || *kind != KIND_NORMAL,
-            Self::Purge { .. } => false,
-            _ => true,
-        }
-    }
-
-    /// Returns `false` for operations that write no frame and only wait for earlier writes.
-    pub(crate) fn writes_frame(&self) -> bool {
-        !matches!(self, Self::Barrier | Self::CaptureCheckpoint { .. })
-    }
-
-    /// Estimates how many bytes the operation adds to a write, including its frame header and a preceding
-    /// commit hint.
-    pub(crate) fn estimated_bytes(&self) -> u64 {
-        let body = match self {
-            Self::Entry { body, .. } => file_format::frame_len(body.len()) + FRAME_HEADER_LEN,
-            Self::Barrier | Self::CaptureCheckpoint { .. } => 0,
-            _ => 2 * FRAME_HEADER_LEN,
-        };
-        body as u64
-    }
-}
-
-/// Called with the result of an append.
-pub(crate) type AppendCallback = Box<dyn FnOnce(io::Result<()>) + Send>;
-
-/// How the submitter is notified when a request is durable.
-pub(crate) enum CompletionNotifier {
-    Ignore,
-    Append {
-        group: u64,
-        coalesce: bool,
-        callback: AppendCallback,
-        tokens: Vec<(LogPosition, Arc<LocalDurabilityNotifier>)>,
-    },
-    Signal(oneshot::Sender<Result<(), WalError>>),
-}
-
-/// A queued WAL operation and its completion handler.
-pub(crate) struct WalRequest {
-    pub(crate) op: WalOp,
-    pub(crate) completion: CompletionNotifier,
-}
-
-impl CompletionNotifier {
-    pub(crate) fn complete(self, outcome: Result<(), &WalError>) {
-        match self {
-            Self::Ignore => {}
-            Self::Append { callback, tokens, .. } => {
-                if outcome.is_ok() {
-                    for (position, token) in tokens {
-                        token.fire(position);
-                    }
-                }
-                callback(outcome.map_err(|error| io::Error::from(error.duplicate())));
-            }
-            Self::Signal(sender) => {
-                let _ = sender.send(outcome.map_err(WalError::duplicate));
-            }
-        }
-    }
-}
-
-impl WalError {
-    /// Creates an equivalent error for another waiter. Variants other than `Closed` become `Failed`.
-    pub(crate) fn duplicate(&self) -> Self {
-        match self {
-            Self::Closed => Self::Closed,
-            Self::Failed { reason } => Self::Failed { reason: reason.clone() },
-            other => Self::Failed { reason: other.to_string() },
-        }
-    }
-}
+/// Beyond that, small requests are still accepted until they add up to this much.
+const LIGHT_RESERVE_BYTES: u64 = 8 << 20;
+/// While more than this is queued, a heavy partition proposes its next entry only when the writer has taken the earlier ones.
+const SHORT_QUEUE_BYTES: u64 = 4 << 20;
+/// A disk that needs longer for one write is not saturated but faulty. The followers then commit without it.
+const MAX_HEALTHY_WRITE_TIME: Duration = Duration::from_millis(200);
 
 #[derive(Default)]
 struct QueueState {
-    requests: VecDeque<WalRequest>,
-    queued_bytes: u64,
+    requests: FairQueue,
     /// Whether the writer has taken requests that it has not completed.
     is_writing: bool,
     /// Number of times that the writer has returned from the disk.
@@ -171,6 +38,9 @@ struct QueueState {
     pending_since: Option<Instant>,
     /// The sums of the durations of the writes since the last sample, and of their squares, in seconds.
     latency_sums: (f64, f64),
+    /// Whether a write since the last sample has left requests that did not fit.
+    had_backlog: bool,
+    fill_level: QueueFillLevel,
     closed: bool,
     failed: Option<String>,
     /// Set while the writer's thread is blocked: the queue length at which to wake it. Notifying a condition
@@ -179,6 +49,11 @@ struct QueueState {
 }
 
 impl QueueState {
+    fn is_saturated(&self) -> bool {
+        self.requests.bytes() > SHORT_QUEUE_BYTES
+            && self.pending_since.is_some_and(|since| since.elapsed() < MAX_HEALTHY_WRITE_TIME)
+    }
+
     fn add_pending_latency(&mut self) {
         let Some(since) = self.pending_since else { return };
         // A write that takes no simulated time still counts as a sample.
@@ -194,8 +69,16 @@ pub(crate) struct RequestQueue {
     state: Mutex<QueueState>,
     ready: Condvar,
     notify: Notify,
-    /// True while more than `MAX_QUEUED_BYTES` are queued.
-    pub(super) is_full: watch::Sender<bool>,
+    pub(super) fill_level: watch::Sender<QueueFillLevel>,
+}
+
+/// How the writes since the previous sample went.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct WriteLatencySample {
+    /// The mean duration of the writes, weighted by their duration.
+    pub latency: Duration,
+    /// Whether more was queued than fits into one write.
+    pub had_backlog: bool,
 }
 
 /// The outcome of waiting on the request queue.
@@ -234,9 +117,8 @@ impl RequestQueue {
             return Err(error);
         }
         let was_empty = state.requests.is_empty();
-        let mut bytes = state.queued_bytes;
-        state.requests.extend(requests.into_iter().inspect(|request| bytes += request.op.estimated_bytes()));
-        self.set_queued_bytes(&mut state, bytes);
+        requests.into_iter().for_each(|request| state.requests.push(request));
+        self.update_fill_level(&mut state);
         let len = state.requests.len();
         if len > 0 {
             state.pending_since.get_or_insert_with(Instant::now);
@@ -252,42 +134,45 @@ impl RequestQueue {
         Ok(())
     }
 
-    /// If the requests exceed one write, moves those of the metadata group to the front, followed by the groups that wait
-    /// for a vote, smallest first. Behind a slow disk's backlog, they would keep the broker from learning of new leaders.
-    /// The order within each group stays, and no barrier overtakes a request.
-    pub(crate) fn prioritize(&self, max_write_bytes: u64) {
+    /// Removes and returns the requests of the next write: at least one, and otherwise at most `max_bytes`.
+    pub(crate) fn take_batch(&self, max_bytes: u64) -> Vec<WalRequest> {
         let mut state = self.lock();
-        if state.queued_bytes <= max_write_bytes {
-            return;
+        if state.requests.bytes() > max_bytes {
+            state.had_backlog = true;
+            state.requests.sort();
         }
-        let votes = state.requests.iter().filter(|request| matches!(request.op, WalOp::Vote { .. }));
-        let mut ranks: BTreeMap<_, u64> = votes.map(|request| (request.op.group(), 0)).collect();
-        for request in &state.requests {
-            ranks.entry(request.op.group()).and_modify(|bytes| *bytes += request.op.estimated_bytes());
-        }
-        ranks.insert(Some(METADATA_GROUP), 0);
-        state
-            .requests
-            .make_contiguous()
-            .sort_by_key(|request| ranks.get(&request.op.group()).copied().unwrap_or(u64::MAX));
-    }
-
-    /// Removes and returns requests from the front of the queue as long as `predicate` accepts them.
-    pub(crate) fn take_while(&self, mut predicate: impl FnMut(&WalRequest) -> bool) -> Vec<WalRequest> {
-        let mut state = self.lock();
-        let count = state.requests.iter().take_while(|request| predicate(request)).count();
-        let taken: Vec<WalRequest> = state.requests.drain(..count).collect();
-        let bytes =
-            state.queued_bytes - taken.iter().map(|request| request.op.estimated_bytes()).sum::<u64>();
-        self.set_queued_bytes(&mut state, bytes);
-        state.is_writing = count > 0;
+        let (mut bytes, mut after_capture) = (0, false);
+        let taken = state.requests.take_while(|request| {
+            let request_bytes = request.op.estimated_bytes();
+            // A `CaptureCheckpoint` request ends the batch. It must see the locations of all earlier entries
+            // and of no later ones.
+            let include = !after_capture && (bytes == 0 || bytes + request_bytes <= max_bytes);
+            bytes += request_bytes;
+            after_capture = matches!(request.op, WalOp::CaptureCheckpoint { .. });
+            include
+        });
+        self.update_fill_level(&mut state);
+        state.is_writing = !taken.is_empty();
         taken
     }
 
-    fn set_queued_bytes(&self, state: &mut QueueState, bytes: u64) {
-        let was_full = std::mem::replace(&mut state.queued_bytes, bytes) > MAX_QUEUED_BYTES;
-        if was_full != (bytes > MAX_QUEUED_BYTES) {
-            self.is_full.send_replace(!was_full);
+    /// See [`Wal::poll_room_for_proposal`](super::Wal::poll_room_for_proposal).
+    pub(crate) fn poll_room_for_proposal(&self, group: u64, context: &Context<'_>) -> Poll<()> {
+        let mut state = self.lock();
+        let must_wait = state.is_saturated() && state.requests.is_heavy(group, context.waker());
+        if must_wait { Poll::Pending } else { Poll::Ready(()) }
+    }
+
+    fn update_fill_level(&self, state: &mut QueueState) {
+        let level = match state.requests.bytes() {
+            ..=MAX_QUEUED_BYTES => QueueFillLevel::Open,
+            _ if state.requests.small_request_bytes() <= LIGHT_RESERVE_BYTES => {
+                QueueFillLevel::OpenForLightWriters
+            }
+            _ => QueueFillLevel::Full,
+        };
+        if std::mem::replace(&mut state.fill_level, level) != level {
+            self.fill_level.send_replace(level);
         }
     }
 
@@ -301,11 +186,12 @@ impl RequestQueue {
     }
 
     /// See [`Wal::sample_write_latency`](super::Wal::sample_write_latency).
-    pub(crate) fn sample_write_latency(&self) -> Option<Duration> {
+    pub(crate) fn sample_write_latency(&self) -> Option<WriteLatencySample> {
         let mut state = self.lock();
         state.add_pending_latency();
         let (sum, squares) = std::mem::take(&mut state.latency_sums);
-        Duration::try_from_secs_f64(squares / sum).ok()
+        let had_backlog = std::mem::take(&mut state.had_backlog);
+        Some(WriteLatencySample { latency: Duration::try_from_secs_f64(squares / sum).ok()?, had_backlog })
     }
 
     /// See [`Wal::pending_write`](super::Wal::pending_write).
@@ -369,6 +255,18 @@ impl RequestQueue {
         }
     }
 
+    pub(crate) fn bytes(&self) -> u64 {
+        self.lock().requests.bytes()
+    }
+
+    pub(crate) fn is_saturated(&self) -> bool {
+        self.lock().is_saturated()
+    }
+
+    pub(crate) fn has_checkpoint_request(&self) -> bool {
+        self.lock().requests.has_checkpoint_request()
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.lock().requests.is_empty()
     }
@@ -396,8 +294,9 @@ impl RequestQueue {
                 WalError::Failed { reason } => reason.clone(),
                 other => other.to_string(),
             });
-            self.set_queued_bytes(&mut state, 0);
-            std::mem::take(&mut state.requests)
+            let requests = state.requests.take_while(|_| true);
+            self.update_fill_level(&mut state);
+            requests
         };
         for request in requests {
             request.completion.complete(Err(error));
@@ -407,6 +306,9 @@ impl RequestQueue {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
+    use super::super::request::CompletionNotifier;
     use super::*;
 
     #[test]

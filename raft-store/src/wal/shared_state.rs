@@ -6,14 +6,15 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use disk::{BlockingIoRunner, Disk, DiskError, locked};
-use futures::FutureExt;
+use disk_scheduler::{DiskScheduler, DiskWork};
 use tokio::sync::{oneshot, watch};
 
 use super::config::WalConfig;
 use super::error::WalError;
 use super::file_manager::{self, WalFiles};
 use super::group_state::WalGroup;
-use super::request_queue::{CompletionNotifier, RequestQueue, WalOp, WalRequest};
+use super::request::{CompletionNotifier, WalOp, WalRequest};
+use super::request_queue::RequestQueue;
 use super::retained_checkpoints::RetainedCheckpoints;
 use super::space_budget::WalSpaceBudget;
 use crate::metrics::WalMetrics;
@@ -27,6 +28,7 @@ pub(crate) struct WalShared {
     pub(crate) root: PathBuf,
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) io: BlockingIoRunner,
+    pub(crate) scheduler: DiskScheduler,
     pub(crate) config: WalConfig,
     pub(crate) queue: RequestQueue,
     pub(crate) files: WalFiles,
@@ -176,7 +178,7 @@ impl WalShared {
         for _ in 0..file_manager::MIN_SPARE_FILES {
             let Some(number) = self.files.reserve_spare_number() else { break };
             let shared = Arc::clone(self);
-            let job = self.io.run(move || {
+            self.scheduler.spawn(DiskWork::WalPreparation, move || {
                 let was_exhausted = shared.files.counts().exhausted;
                 match shared.files.create_spare(number) {
                     Err(error) if error.is_failed_sync() => drop(shared.fail(&error)),
@@ -186,8 +188,6 @@ impl WalShared {
                 }
                 shared.update_metrics_and_budget();
             });
-            // The first poll submits the job. Its result is not needed.
-            let _ = job.now_or_never();
         }
     }
 

@@ -12,14 +12,30 @@ use std::sync::{Arc, Mutex};
 use disk::locked;
 use tokio::sync::{Semaphore, watch};
 
+use super::fair_queue::LIGHT_WRITER_BYTES;
+
 /// A limit on outstanding WAL bytes that applies backpressure to writers. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct WalSpaceBudget {
     inner: Arc<BudgetState>,
     /// The configured limit, which applies while the disk has enough space.
     configured_limit: usize,
-    /// True while the queue of the WAL writer is full.
-    is_queue_full: watch::Receiver<bool>,
+    queue_fill_level: watch::Receiver<QueueFillLevel>,
+}
+
+/// Who may add to the queue of the WAL writer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(crate) enum QueueFillLevel {
+    #[default]
+    Open,
+    OpenForLightWriters,
+    Full,
+}
+
+impl QueueFillLevel {
+    fn accepts(self, bytes: u64) -> bool {
+        self == Self::Open || self == Self::OpenForLightWriters && bytes <= LIGHT_WRITER_BYTES
+    }
 }
 
 #[derive(Debug)]
@@ -52,12 +68,12 @@ impl WalSpaceBudget {
         let limit = clamp_bytes(limit);
         let usage = BudgetUsage { limit, used: 0, deficit: 0 };
         let inner = Arc::new(BudgetState { free: Semaphore::new(limit), usage: Mutex::new(usage) });
-        Self { inner, configured_limit: limit, is_queue_full: watch::channel(false).1 }
+        Self { inner, configured_limit: limit, queue_fill_level: watch::channel(QueueFillLevel::Open).1 }
     }
 
     /// Makes [`WalSpaceBudget::acquire`] also wait while the queue of the WAL writer is full.
-    pub(crate) fn with_queue_limit(self, is_queue_full: watch::Receiver<bool>) -> Self {
-        Self { is_queue_full, ..self }
+    pub(crate) fn with_queue_limit(self, queue_fill_level: watch::Receiver<QueueFillLevel>) -> Self {
+        Self { queue_fill_level, ..self }
     }
 
     /// Waits until `bytes` are available and reserves them. A request larger than the entire budget is capped
@@ -66,9 +82,9 @@ impl WalSpaceBudget {
     /// # Cancel safety
     /// Dropping the future reserves nothing.
     pub async fn acquire(&self, bytes: u64) -> WalSpacePermit {
-        if *self.is_queue_full.borrow() {
+        if !self.queue_fill_level.borrow().accepts(bytes) {
             // This fails only if the WAL is gone, which the caller's write then reports.
-            drop(self.is_queue_full.clone().wait_for(|is_full| !is_full).await);
+            drop(self.queue_fill_level.clone().wait_for(|level| level.accepts(bytes)).await);
         }
         let bytes = self.cap_to_limit(bytes);
         // The semaphore is never closed, so this cannot fail. If it did, an empty permit would be the correct

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use disk::{DiskError, OpenOptions, evict_from_cache, locked, saturating_usize};
+use disk_scheduler::DiskWork;
 
 use super::file_format::{BLOCK_SIZE, FileHeader};
 use super::file_manager::LiveFile;
@@ -39,7 +40,8 @@ impl Wal {
         for _ in 0..CHECK_ATTEMPTS {
             let Some(live) = self.shared.files.live_file(seq) else { return Ok(Some(0)) };
             let (shared, bytes) = (Arc::clone(&self.shared), live.bytes);
-            if has_passed(self.shared.io.run(move || shared.has_valid_frames(seq, &live)).await)? {
+            let check = move || shared.has_valid_frames(seq, &live);
+            if has_passed(self.shared.scheduler.run(DiskWork::Scrub, check).await)? {
                 return Ok(Some(bytes));
             }
         }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use disk::{DiskError, DiskFile, locked};
+use disk::{DeviceRequest, DiskError, DiskFile, locked};
 use mutant::Mutant;
 use tokio::time::Instant;
 
@@ -23,7 +23,8 @@ use super::frame_encoder::{EncodedEntry, EncodedRequestBatch, FrameEncoder};
 use super::group_commit_policy::{GroupCommitPolicy, WriteSample};
 use super::group_state::FrameLocation;
 use super::recovery::WriterResumeState;
-use super::request_queue::{CompletionNotifier, RequestQueueWaitOutcome, WalOp, WalRequest};
+use super::request::{CompletionNotifier, WalOp, WalRequest};
+use super::request_queue::RequestQueueWaitOutcome;
 use super::shared_state::WalShared;
 use crate::checkpoint_format::{CheckpointedGroupState, WalCheckpoint};
 
@@ -34,6 +35,10 @@ pub(super) const DURABILITY_MARKER_DELAY: Duration = Duration::from_millis(5);
 /// Payloads are evicted in this many steps per file, because recent entries still have to be applied and
 /// replicated to followers.
 const EVICTION_STEPS_PER_FILE: u64 = 8;
+
+/// Writes shrink in proportion to the WAL's free space between these percentages.
+const FULL_SPEED_FREE_PERCENT: u64 = 40;
+const SLOWEST_FREE_PERCENT: u64 = 4;
 
 /// Whether [`WalWriter::step`] may block.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -84,6 +89,8 @@ pub struct WalWriter {
     group_commit: GroupCommitPolicy,
     /// Set if the writer has a thread of its own.
     pub(super) cpu_pressure: Option<CpuPressureGauge>,
+    /// How long the current step waited for its executor. The simulator puts the device's latency there.
+    pub(super) start_delay: Duration,
     /// Entries before this location have had their payloads evicted from memory.
     evicted_upto: FrameLocation,
     /// An encoded write that is waiting for disk space or file descriptors.
@@ -133,6 +140,7 @@ impl WalWriter {
             marker_pending: false,
             group_commit: GroupCommitPolicy::new(Instant::now()),
             cpu_pressure: None,
+            start_delay: Duration::ZERO,
             evicted_upto: FrameLocation { file: 0, offset: 0 },
             stalled_write: None,
             failed: false,
@@ -201,6 +209,10 @@ impl WalWriter {
             Err(error) if error.is_resource_exhausted() && !self.shared.queue.is_closed() => {
                 self.shared.set_stalled(Some(&error));
                 self.shared.queue.finish_write();
+                // The work that frees space need not yield to a WAL that cannot write.
+                self.shared
+                    .scheduler
+                    .record_wal_write(DeviceRequest { bytes: 0, latency: Duration::ZERO }, false);
                 self.stalled_write = Some(write);
                 WriterStepOutcome::Stalled
             }
@@ -278,7 +290,7 @@ impl WalWriter {
                 {
                     self.shared.queue.wait_for_batch(delay);
                 }
-                Ok(self.take_batch())
+                Ok(self.shared.queue.take_batch(self.max_batch_bytes()))
             }
             RequestQueueWaitOutcome::Closed if self.marker_pending => Ok(Vec::new()),
             RequestQueueWaitOutcome::Closed => Err(WriterStepOutcome::Closed),
@@ -291,20 +303,18 @@ impl WalWriter {
         }
     }
 
-    fn take_batch(&self) -> Vec<WalRequest> {
-        let max_bytes = self.shared.config.max_batch_bytes();
-        let mut bytes = 0;
-        let mut after_capture = false;
-        self.shared.queue.prioritize(max_bytes);
-        self.shared.queue.take_while(|request| {
-            let request_bytes = request.op.estimated_bytes();
-            // A `CaptureCheckpoint` request ends the batch. It must see the locations of all earlier entries
-            // and of no later ones.
-            let include = !after_capture && (bytes == 0 || bytes + request_bytes <= max_bytes);
-            bytes += request_bytes;
-            after_capture = matches!(request.op, WalOp::CaptureCheckpoint { .. });
-            include
-        })
+    /// Returns the size up to which requests share one write. It shrinks as the WAL fills up, which leaves more of the disk to
+    /// the flushes that free it. Heavy writers thus slow down gradually, instead of stopping at a full WAL. A checkpoint is
+    /// part of a flush and waits for the queue, so it gets the full size.
+    fn max_batch_bytes(&self) -> u64 {
+        let config = &self.shared.config;
+        let limit = config.max_outstanding_bytes - config.reserved_bytes;
+        let free_percent = limit.saturating_sub(self.shared.budget.outstanding()) * 100 / limit;
+        let is_slowed = free_percent < FULL_SPEED_FREE_PERCENT && !self.shared.queue.has_checkpoint_request();
+        let scale = if is_slowed { free_percent.max(SLOWEST_FREE_PERCENT) } else { FULL_SPEED_FREE_PERCENT };
+        config
+            .max_batch_bytes()
+            .min(self.shared.scheduler.max_wal_write_bytes() * scale / FULL_SPEED_FREE_PERCENT)
     }
 
     /// Writes the encoded buffer. After resource exhaustion, it can be called again with the same write.
@@ -325,6 +335,10 @@ impl WalWriter {
             self.shared.config.fsync || write.requests.iter().any(|request| request.op.must_be_durable()),
         )?;
         let duration = started_at.elapsed();
+        self.shared.scheduler.record_wal_write(
+            DeviceRequest { bytes, latency: duration + self.start_delay },
+            self.shared.queue.bytes() > self.max_batch_bytes(),
+        );
         self.encoder.emit_durable_events(self.active.seq);
         if self.shared.config.fsync && !write.requests.is_empty() {
             self.shared.acknowledged_lsn.store(self.durable_lsn, Ordering::Relaxed);

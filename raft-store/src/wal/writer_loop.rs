@@ -52,9 +52,11 @@ pub async fn drive_in_task(mut writer: WalWriter) {
                 }
             }
         };
+        let submitted = tokio::time::Instant::now();
         let (returned, step) = shared
             .io
             .run(move || {
+                writer.start_delay = submitted.elapsed();
                 let step = writer.step(wait);
                 (writer, step)
             })

@@ -32,6 +32,14 @@ impl BlockingIoRunner {
         Self { executor: None }
     }
 
+    /// Starts `job` without waiting for it.
+    pub fn submit(&self, job: Box<dyn FnOnce() + Send>) {
+        match &self.executor {
+            Some(executor) => executor.submit(job),
+            None => job(),
+        }
+    }
+
     /// Runs `work` and waits for its result. A panic in `work` is propagated to the caller.
     ///
     /// # Cancel safety

@@ -11,6 +11,7 @@ mod aligned_buffer;
 mod blocking_call;
 mod blocking_io;
 mod cache_eviction;
+mod dirty_ranges;
 mod durable_dir;
 #[cfg(feature = "faulty")]
 pub mod faulty;
@@ -20,8 +21,9 @@ mod free_space_reserve;
 mod kernel_clock;
 mod locked;
 mod os_disk;
+mod page_cache;
 mod saturating_usize;
-mod writeback;
+mod scheduled_job;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -37,6 +39,7 @@ pub use kernel_clock::{KernelClockSyncStatus, kernel_clock};
 pub use locked::locked;
 pub use os_disk::OsDisk;
 pub use saturating_usize::saturating_usize;
+pub use scheduled_job::{DeviceRequest, JobPacing, run_paced};
 
 /// Options for opening a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -334,8 +337,8 @@ pub trait DiskFile: Send + Sync + std::fmt::Debug {
     /// Any error is fatal to the broker (I3): the page cache may have dropped the data, so a successful retry
     /// would not prove that the data is durable.
     fn sync_data(&self) -> Result<()>;
-    /// Starts write-back of a range (sync_file_range). Does not wait and gives no durability guarantee. The
-    /// range stays in the page cache.
+    /// Starts write-back of a range (sync_file_range). Gives no durability guarantee, and the range stays
+    /// in the page cache. Only a [paced job](run_paced) waits for the device, and it writes all dirty pages of the file.
     ///
     /// # Errors
     /// Returns any operating system error.

@@ -3,37 +3,29 @@
 //! This is the only module in the workspace that uses `std::fs`. Interrupted calls are retried and short
 //! writes are continued. A failed sync is reported and never retried (I3).
 
-use std::io::{self, ErrorKind, IoSlice, IoSliceMut};
-use std::num::NonZeroU64;
-use std::os::fd::AsRawFd;
-use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::time::Duration;
+#![expect(clippy::disallowed_methods, reason = "the simulator never uses the real disk, or its latencies")]
 
-use rustix::fs::{Advice, FallocateFlags, Mode, OFlags, fadvise, fallocate, statvfs};
-use rustix::io::{Errno, ReadWriteFlags, preadv2, pwritev};
+mod descriptor;
+mod errors;
+mod file;
+
+use std::io::{self, ErrorKind};
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::path::Path;
+use std::sync::Arc;
+
+use rustix::fs::{Advice, Mode, OFlags, fadvise, statvfs};
+use rustix::io::Errno;
 use rustix::process::{Resource, getrlimit};
 
+use self::descriptor::{File, record_sync};
+use self::errors::{map_io_error, sync_error};
+use self::file::OsFile;
 use crate::blocking_call::may_block;
 use crate::{
-    AlignedBuf, DIRECT_ALIGN, DirEntry, Disk, DiskError, DiskFile, DiskLock, FilesystemSpace, OpenOptions,
-    Result, filesystem_detection, writeback,
+    DirEntry, Disk, DiskError, DiskFile, DiskLock, FilesystemSpace, OpenOptions, Result, filesystem_detection,
 };
-
-#[expect(clippy::disallowed_types, reason = "this is the only module that may use std::fs")]
-type File = std::fs::File;
-
-/// Maximum number of buffers per vectored write: the kernel's `IOV_MAX`.
-const IOV_MAX: usize = 1024;
-
-/// Bytes per write when zeroing a range. A concurrent sync has to wait for one such write, which takes about
-/// a millisecond.
-const ZERO_CHUNK_BYTES: usize = 256 << 10;
-/// Delay between zeroing writes, so that concurrent latency-sensitive syncs can proceed.
-const ZERO_CHUNK_DELAY: Duration = Duration::from_millis(2);
-const _: () =
-    assert!(ZERO_CHUNK_BYTES.is_multiple_of(DIRECT_ALIGN), "zeroing must also work with direct I/O");
 
 /// A [`Disk`] backed by the operating system's files.
 #[derive(Debug, Clone, Copy, Default)]
@@ -64,7 +56,7 @@ impl Disk for OsDisk {
             // The advice only saves bandwidth, so a filesystem may reject it.
             let _ = fadvise(&file, 0, None, Advice::Random);
         }
-        Ok(Arc::new(OsFile { file, path: path.to_path_buf(), direct: options.direct }))
+        Ok(Arc::new(OsFile::new(file, path, options.direct)))
     }
 
     fn create_dir_all(&self, path: &Path) -> Result<()> {
@@ -75,7 +67,7 @@ impl Disk for OsDisk {
     fn sync_dir(&self, path: &Path) -> Result<()> {
         let directory =
             may_block(|| File::open(path)).map_err(|error| map_io_error("open directory", path, error))?;
-        match may_block(|| directory.sync_all()) {
+        match record_sync(|| may_block(|| directory.sync_all())) {
             // SMB, exFAT and virtual machine shared folders cannot sync a directory. The durability of
             // directory entries is then up to the server.
             Err(error) if error.raw_os_error() == Some(Errno::INVAL.raw_os_error()) => Ok(()),
@@ -199,200 +191,6 @@ struct OsLock {
 
 impl DiskLock for OsLock {}
 
-#[derive(Debug)]
-struct OsFile {
-    file: File,
-    path: PathBuf,
-    direct: bool,
-}
-
-impl OsFile {
-    fn write_zeros(&self, offset: u64, len: u64, delay: Duration) -> Result<()> {
-        if len == 0 {
-            return Ok(());
-        }
-        match may_block(|| fallocate(&self.file, FallocateFlags::empty(), offset, len)) {
-            // `fallocate` is only a hint to allocate contiguous blocks. The zeros written below are what
-            // matters.
-            Ok(()) | Err(Errno::OPNOTSUPP | Errno::NOSYS | Errno::INTR) => {}
-            Err(error) => return Err(self.map_io_error("fallocate", error.into())),
-        }
-        let chunk = usize::try_from(len).unwrap_or(ZERO_CHUNK_BYTES).min(ZERO_CHUNK_BYTES);
-        let zeros = AlignedBuf::zeroed(chunk);
-        let mut position = offset;
-        let end = offset + len;
-        while position < end {
-            let count = usize::try_from(end - position).unwrap_or(chunk).min(chunk);
-            self.write_at(&zeros.as_slice()[..count], position)?;
-            position += count as u64;
-            if position < end {
-                std::thread::sleep(delay);
-            }
-        }
-        assert_eq!(position, end, "the entire range must have been zeroed");
-        Ok(())
-    }
-
-    fn map_io_error(&self, operation: &'static str, error: io::Error) -> DiskError {
-        map_io_error(operation, &self.path, error)
-    }
-
-    fn write_error(&self, error: io::Error, aligned: bool) -> DiskError {
-        if self.direct && aligned && error.raw_os_error() == Some(Errno::INVAL.raw_os_error()) {
-            return DiskError::DirectIoUnsupported { path: self.path.clone() };
-        }
-        self.map_io_error("pwrite", error)
-    }
-}
-
-impl DiskFile for OsFile {
-    fn read_at(&self, buf: &mut [u8], offset: u64) -> Result<usize> {
-        let mut done = 0;
-        while done < buf.len() {
-            match may_block(|| self.file.read_at(&mut buf[done..], offset + done as u64)) {
-                Ok(0) => break,
-                Ok(read) => done += read,
-                Err(error) if error.kind() == ErrorKind::Interrupted => continue,
-                Err(error) => return Err(self.map_io_error("pread", error)),
-            }
-            // A direct read that stops within a block has reached the end of the file; the next read would be
-            // misaligned.
-            if self.direct && !done.is_multiple_of(DIRECT_ALIGN) {
-                break;
-            }
-        }
-        Ok(done)
-    }
-
-    fn read_nowait(&self, buf: &mut [u8], offset: u64) -> Result<bool> {
-        let mut done = 0;
-        while done < buf.len() {
-            let mut rest = [IoSliceMut::new(&mut buf[done..])];
-            match preadv2(&self.file, &mut rest, offset + done as u64, ReadWriteFlags::NOWAIT) {
-                // Either the end of the file or an uncached page: some kernels return 0 for both.
-                Ok(0) => return Ok(false),
-                Ok(read) => done += read,
-                Err(Errno::INTR) => {}
-                // The kernel or the filesystem does not support the flag, so any read may have to wait.
-                Err(Errno::AGAIN | Errno::OPNOTSUPP | Errno::NOSYS | Errno::INVAL) => return Ok(false),
-                Err(error) => return Err(self.map_io_error("preadv2", error.into())),
-            }
-        }
-        Ok(true)
-    }
-
-    fn write_at(&self, buf: &[u8], offset: u64) -> Result<()> {
-        let mut done = 0;
-        while done < buf.len() {
-            match may_block(|| self.file.write_at(&buf[done..], offset + done as u64)) {
-                Ok(0) => return Err(self.map_io_error("pwrite", ErrorKind::WriteZero.into())),
-                Ok(written) => done += written,
-                Err(error) if error.kind() == ErrorKind::Interrupted => {}
-                Err(error) => return Err(self.write_error(error, is_aligned(buf, offset))),
-            }
-        }
-        Ok(())
-    }
-
-    fn write_vectored_at(&self, bufs: &[&[u8]], offset: u64) -> Result<()> {
-        let mut slices: Vec<IoSlice<'_>> = bufs.iter().map(|buf| IoSlice::new(buf)).collect();
-        let mut rest = slices.as_mut_slice();
-        // Skip empty buffers at the front, which would look like a write of zero bytes.
-        IoSlice::advance_slices(&mut rest, 0);
-        let mut position = offset;
-        while !rest.is_empty() {
-            let group = &rest[..rest.len().min(IOV_MAX)];
-            match may_block(|| pwritev(&self.file, group, position)) {
-                Ok(0) => return Err(self.map_io_error("pwritev", ErrorKind::WriteZero.into())),
-                Ok(written) => {
-                    position += written as u64;
-                    IoSlice::advance_slices(&mut rest, written);
-                }
-                Err(Errno::INTR) => {}
-                Err(error) => {
-                    let aligned = bufs.iter().all(|buf| is_aligned(buf, offset));
-                    return Err(self.write_error(error.into(), aligned));
-                }
-            }
-        }
-        let length: usize = bufs.iter().map(|buf| buf.len()).sum();
-        assert_eq!(position, offset + length as u64, "all bytes must have been written");
-        Ok(())
-    }
-
-    fn sync_data(&self) -> Result<()> {
-        may_block(|| self.file.sync_data()).map_err(|error| sync_error(crate::SYNC_FILE, &self.path, error))
-    }
-
-    fn start_writeback(&self, offset: u64, len: u64) -> Result<()> {
-        // A length of 0 would mean the whole file.
-        if len == 0 {
-            return Ok(());
-        }
-        match may_block(|| writeback::start(&self.file, offset, len)) {
-            Ok(()) | Err(Errno::NOSYS | Errno::OPNOTSUPP) => Ok(()),
-            Err(error) => Err(self.map_io_error("sync_file_range", error.into())),
-        }
-    }
-
-    fn release_cache(&self, offset: u64, len: u64) -> Result<()> {
-        // Linux starts write-back of dirty pages and drops clean ones (mm/fadvise.c).
-        let Some(len) = NonZeroU64::new(len) else { return Ok(()) };
-        match may_block(|| fadvise(&self.file, offset, Some(len), Advice::DontNeed)) {
-            Ok(()) | Err(Errno::NOSYS | Errno::OPNOTSUPP) => Ok(()),
-            Err(error) => Err(self.map_io_error("fadvise", error.into())),
-        }
-    }
-
-    fn set_len(&self, len: u64) -> Result<()> {
-        may_block(|| self.file.set_len(len)).map_err(|error| self.map_io_error("ftruncate", error))
-    }
-
-    fn zero_range(&self, offset: u64, len: u64) -> Result<()> {
-        self.write_zeros(offset, len, ZERO_CHUNK_DELAY)
-    }
-
-    fn punch_hole(&self, offset: u64, len: u64) -> Result<()> {
-        let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
-        if len == 0 {
-            return Ok(());
-        }
-        rustix::io::retry_on_intr(|| may_block(|| fallocate(&self.file, flags, offset, len)))
-            .map_err(|error| self.map_io_error("punch a hole into", error.into()))
-    }
-
-    fn preallocate(&self, len: u64) -> Result<()> {
-        loop {
-            match may_block(|| fallocate(&self.file, FallocateFlags::empty(), 0, len)) {
-                Ok(()) => return Ok(()),
-                Err(Errno::INTR) => {}
-                Err(Errno::OPNOTSUPP | Errno::NOSYS) => {
-                    let written = self.len()?;
-                    return self.write_zeros(written, len.saturating_sub(written), Duration::ZERO);
-                }
-                Err(error) => return Err(self.map_io_error("fallocate", error.into())),
-            }
-        }
-    }
-
-    fn len(&self) -> Result<u64> {
-        Ok(may_block(|| self.file.metadata()).map_err(|error| self.map_io_error("fstat", error))?.len())
-    }
-
-    fn read_exact_at(&self, buf: &mut [u8], offset: u64) -> Result<()> {
-        let read = self.read_at(buf, offset)?;
-        if read < buf.len() {
-            let (path, wanted) = (self.path.clone(), buf.len());
-            return Err(DiskError::ShortRead { path, offset, requested: wanted, len: offset + read as u64 });
-        }
-        Ok(())
-    }
-
-    fn path(&self) -> &Path {
-        &self.path
-    }
-}
-
 /// Fails if fewer than a quarter of the file descriptors are free. The kernel always assigns the lowest free
 /// number, so the number of a new descriptor shows how many are in use.
 fn check_fd_headroom(path: &Path) -> Result<()> {
@@ -419,18 +217,6 @@ fn open_file(path: &Path, options: OpenOptions) -> io::Result<File> {
         .open(path)
 }
 
-fn is_aligned(buf: &[u8], offset: u64) -> bool {
-    buf.as_ptr().align_offset(DIRECT_ALIGN) == 0
-        && buf.len().is_multiple_of(DIRECT_ALIGN)
-        && offset.is_multiple_of(DIRECT_ALIGN as u64)
-}
-
-/// Maps a sync error. A sync that fails for lack of space has lost the data that it should have persisted, so
-/// it is never reported as [`DiskError::Full`].
-fn sync_error(operation: &'static str, path: &Path, source: io::Error) -> DiskError {
-    DiskError::Io { operation, path: path.to_path_buf(), source }
-}
-
 /// Maps a lock error. Detects missing lock support, as on Lustre without `-o flock` or NFS without a lock
 /// service.
 fn lock_error(path: &Path, source: io::Error) -> DiskError {
@@ -440,22 +226,6 @@ fn lock_error(path: &Path, source: io::Error) -> DiskError {
             DiskError::LockUnsupported { path: path.to_path_buf(), source }
         }
         _ => map_io_error("lock", path, source),
-    }
-}
-
-fn map_io_error(operation: &'static str, path: &Path, source: io::Error) -> DiskError {
-    let path = path.to_path_buf();
-    if source.raw_os_error() == Some(Errno::MFILE.raw_os_error()) {
-        return DiskError::TooManyOpenFiles {
-            path,
-            limit: getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX),
-        };
-    }
-    match source.kind() {
-        ErrorKind::NotFound => DiskError::NotFound { path },
-        ErrorKind::AlreadyExists => DiskError::AlreadyExists { path },
-        ErrorKind::StorageFull | ErrorKind::QuotaExceeded => DiskError::Full { path },
-        _ => DiskError::Io { operation, path, source },
     }
 }
 

@@ -2,3 +2,4 @@
 
 mod conformance;
 mod faults;
+mod paced_jobs;

@@ -81,14 +81,6 @@ impl IncomingSegmentWriter {
         Ok(self.file.write_at(bytes, position)?)
     }
 
-    /// Makes the written bytes durable.
-    ///
-    /// # Errors
-    /// [`LogError::Disk`].
-    pub fn sync(&self) -> Result<(), LogError> {
-        Ok(self.file.sync_data()?)
-    }
-
     /// Validates the complete segment against the peer's `info`, makes it durable and writes its indexes.
     ///
     /// # Errors

@@ -12,6 +12,7 @@ use wire::limits::OFFSET_GAP_MIN;
 use wire::record::{BatchHeader, RecordError};
 
 use crate::append_time_index::AppendTimeIndex;
+use crate::cached_range::CachedRange;
 use crate::flush::FlushPlan;
 use crate::leader_epochs::LeaderEpochs;
 use crate::log_state_accessors::log_state_accessors;
@@ -26,7 +27,6 @@ use crate::segment_data_file::WalBatchLocation;
 use crate::shared_log_state::SharedLog;
 use crate::state_snapshot::{LogStateSnapshot, RecoveryPoint, SegmentInfo};
 use crate::write_rate::UnflushedAppends;
-use crate::writeback_ranges::WritebackRange;
 use crate::{LogConfig, LogError};
 
 /// Maximum segment size, because index positions have 32 bits.
@@ -419,7 +419,7 @@ impl PartitionLog {
     ///
     /// # Errors
     /// [`LogError::Disk`].
-    pub fn start_writeback(&self) -> Result<Option<WritebackRange>, LogError> {
+    pub fn start_writeback(&self) -> Result<Option<CachedRange>, LogError> {
         self.reader().start_writeback()
     }
 

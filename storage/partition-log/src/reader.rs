@@ -14,6 +14,7 @@ use wire::record::{BatchHeader, RecordError, decode_records};
 use crate::LogError;
 use crate::batch_scanner::{BatchScanner, BlockingIoMode, ScanStepOutcome};
 use crate::buffer_backed_batches::BufferBackedBatches;
+use crate::cached_range::CachedRange;
 use crate::leader_epochs::LeaderEpochs;
 use crate::log_state_accessors::log_state_accessors;
 use crate::offset_assigned_batch::concat_batches;
@@ -22,7 +23,6 @@ use crate::remote_segment_list::RemoteSegmentList;
 use crate::segment::Segment;
 use crate::shared_log_state::{ReaderVisibleLogState, SharedLog};
 use crate::state_snapshot::{LogStateSnapshot, SegmentInfo};
-use crate::writeback_ranges::WritebackRange;
 
 /// Write-back of the active segment starts once this many bytes are dirty. A flush then has little left to
 /// write and does not delay the WAL's own writes.
@@ -533,13 +533,12 @@ impl LogReader {
             .is_some_and(|(_, segment)| segment.needs_writeback(WRITEBACK_BYTES_MIN))
     }
 
-    /// Starts write-back of the active segment without waiting, if enough has been appended since the last
-    /// call, and returns the range. Call this every few tens of milliseconds while the log is being appended
-    /// to.
+    /// Starts write-back of the active segment, if enough has been appended since the last call, and returns the range.
+    /// Within a job of the disk scheduler, it waits for the disk.
     ///
     /// # Errors
     /// [`LogError::Disk`].
-    pub fn start_writeback(&self) -> Result<Option<WritebackRange>, LogError> {
+    pub fn start_writeback(&self) -> Result<Option<CachedRange>, LogError> {
         let last = self.shared.view().segments.last_key_value().map(|(_, segment)| segment.clone());
         match last {
             Some(segment) => Ok(segment.start_writeback(WRITEBACK_BYTES_MIN)?),

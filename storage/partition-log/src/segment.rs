@@ -16,6 +16,7 @@ use wire::record::append_checksum;
 
 use self::extension_progress::ExtensionProgress;
 use crate::batch_scanner::{BatchScanner, BlockingIoMode, MAX_READ_BYTES, ScanStepOutcome};
+use crate::cached_range::CachedRange;
 use crate::index::{
     IndexEntry, IndexPrefix, OFFSET_ENTRY_LEN, SegmentIndex, THINNED_INTERVAL_BYTES, TIME_ENTRY_LEN,
 };
@@ -27,7 +28,6 @@ use crate::segment_data_file::{SegmentDataFile, WalBatchLocation, open_segment};
 use crate::state_snapshot::SegmentInfo;
 use crate::wal_links::extent_table::WalBackedExtent;
 use crate::wal_links::{LinkedWalFiles, SegmentLinks};
-use crate::writeback_ranges::WritebackRange;
 use crate::{LogError, sealed_segment_footer};
 
 /// The requested batch starts up to this many bytes after its index entry, with the default index interval.
@@ -460,7 +460,7 @@ impl Segment {
     }
 
     /// Starts write-back of the bytes appended since the last write-back, if there are at least `min_bytes`.
-    pub(crate) fn start_writeback(&self, min_bytes: u64) -> Result<Option<WritebackRange>, DiskError> {
+    pub(crate) fn start_writeback(&self, min_bytes: u64) -> Result<Option<CachedRange>, DiskError> {
         let (file, from, len) = match &mut *self.lock() {
             SegmentState { kind: SegmentKind::Growing { file, writeback_end, .. }, len, .. }
                 if *len - *writeback_end >= min_bytes =>
@@ -471,22 +471,26 @@ impl Segment {
         };
         let file: Arc<dyn DiskFile> = file;
         file.start_writeback(from, len - from)?;
-        Ok(Some(WritebackRange { file: Arc::downgrade(&file), position: from, len: len - from }))
+        Ok(Some(CachedRange { file: Arc::downgrade(&file), position: from, len: len - from }))
     }
 
-    /// Reads up to `len` bytes of the log file at `position`. Returns `None` if the segment is shorter than
-    /// `position`.
-    pub(crate) fn read_range(&self, position: u64, len: usize) -> Result<Option<Bytes>, LogError> {
+    /// Returns the log file, which it opens if necessary.
+    pub(crate) fn open_log_file(&self) -> Result<Option<Arc<dyn DiskFile>>, LogError> {
         let state = self.lock();
-        let limit = state.len;
         let growing: Option<Arc<dyn DiskFile>> = match &state.kind {
             SegmentKind::Growing { file, .. } => Some(file.clone()),
             SegmentKind::Sealed(_) => None,
         };
         drop(state);
         let opened = if growing.is_none() { self.open_sealed(BlockingIoMode::Allowed)? } else { None };
-        let file = growing.or_else(|| opened.map(|open| open.file.clone()));
-        let (Some(file), Some(remaining)) = (file, limit.checked_sub(position)) else { return Ok(None) };
+        Ok(growing.or_else(|| opened.map(|open| open.file.clone())))
+    }
+
+    /// Reads up to `len` bytes of the log file at `position`. Returns `None` if the segment is shorter than
+    /// `position`.
+    pub(crate) fn read_range(&self, position: u64, len: usize) -> Result<Option<Bytes>, LogError> {
+        let (limit, Some(file)) = (self.len(), self.open_log_file()?) else { return Ok(None) };
+        let Some(remaining) = limit.checked_sub(position) else { return Ok(None) };
         let mut buf = vec![0; saturating_usize(remaining).min(len)];
         file.read_exact_at(&mut buf, position).map_err(|error| self.to_read_error(error))?;
         Ok(Some(Bytes::from(buf)))

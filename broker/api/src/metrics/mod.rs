@@ -2,6 +2,7 @@
 
 mod catch_up;
 mod crons;
+mod disk_scheduler;
 mod fetch_sessions;
 mod groups;
 mod keys;
@@ -121,6 +122,7 @@ pub struct ApiMetrics {
     /// Set by the Kafka frontend.
     pub fetch_sessions: FetchSessionMetrics,
     pub(crate) catch_up: catch_up::CatchUpMetrics,
+    pub(crate) disk_scheduler: disk_scheduler::DiskSchedulerMetrics,
     pub(crate) scrub: scrub::ScrubMetrics,
     pub(crate) crons: crons::CronMetrics,
     pub(crate) groups: GroupMetrics,
@@ -176,6 +178,7 @@ impl ApiMetrics {
             uptime_seconds: Gauge::default(),
             fetch_sessions: FetchSessionMetrics::default(),
             catch_up: catch_up::CatchUpMetrics::default(),
+            disk_scheduler: disk_scheduler::DiskSchedulerMetrics::default(),
             scrub: scrub::ScrubMetrics::default(),
             crons: crons::CronMetrics::default(),
             groups: GroupMetrics::default(),
@@ -200,6 +203,7 @@ impl ApiMetrics {
         metrics.register_state(registry);
         metrics.fetch_sessions.register(registry);
         metrics.catch_up.register(registry);
+        metrics.disk_scheduler.register(registry);
         metrics.scrub.register(registry);
         metrics.crons.register(registry);
         metrics.groups.register(registry);

@@ -103,6 +103,7 @@ async fn start_broker(root: &Path, options: TestBrokerOptions) -> TestBroker {
     let env = Env {
         disk: options.disk.clone(),
         io: crate::runtime::disk_io(),
+        disk_scheduler: crate::runtime::DiskScheduler::new(crate::runtime::disk_io()),
         net: Arc::new(TcpNet),
         clock: Clock::system(),
         random: random.clone(),

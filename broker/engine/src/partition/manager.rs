@@ -251,7 +251,7 @@ impl PartitionManager {
     /// Returns the progress of the replicas that copy segments from their leaders, if there are any.
     #[must_use]
     pub fn catch_up_progress(&self) -> Option<super::CatchUpProgress> {
-        self.0.copy_resources.scheduler.progress()
+        self.0.copy_resources.catch_up.progress()
     }
 
     /// Flushes immediately. With `purge_all`, Raft may also purge all flushed entries, even if followers

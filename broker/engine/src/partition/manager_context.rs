@@ -9,14 +9,16 @@ use disk::locked;
 use futures::StreamExt as _;
 use partition_log::{LinkedWalFiles, LogConfig, OpenSegmentCache, TailCacheBudget};
 use raft_store::{RecoveredGroup, Wal};
-use tokio::sync::{Notify, OnceCell, Semaphore, watch};
+use tokio::sync::{Notify, OnceCell, watch};
 use tokio::time::Instant;
 use wire::ids::{BrokerId, RaftGroupId, ReplicaId, TopicId};
 
 use super::apply::offset_gap::UnreportedGaps;
 use super::apply::replica_log::ReplicaLog;
+use super::fetch::read_ahead::ReadAhead;
 use super::keys::index_state::BrokerKeyIndex;
 use super::lifecycle::unclean_start_state::UncleanStartState;
+use super::produce::request_queue::BrokerProduceBudget;
 use super::remote::connection::RemoteStorage;
 use super::replica::Replica;
 use super::replica_map::ReplicaMap;
@@ -30,7 +32,7 @@ use super::storage::erasure_state::ErasureState;
 use crate::config::{ReplicationConfig, StorageConfig};
 use crate::metadata::{Metadata, feature_level};
 use crate::raft::{ActiveGroups, DiskStatus, RaftGroups};
-use crate::runtime::{Env, FileDescriptorBudget, TaskScope, memory_limit};
+use crate::runtime::{DiskWork, Env, FileDescriptorBudget, TaskScope, memory_limit};
 
 /// Upper and lower bound for the total size of pending produce requests on this broker. The lower bound fits
 /// two maximum-size messages.
@@ -79,8 +81,9 @@ pub(crate) struct PartitionManagerContext {
     args: PartitionManagerArgs,
     pub(crate) tasks: TaskScope,
     pub(crate) disk_guard: DiskGuard,
-    pub(crate) produce_budget: Arc<Semaphore>,
+    pub(crate) produce_budget: BrokerProduceBudget,
     pub(crate) copy_resources: Arc<CopyResources>,
+    pub(crate) read_ahead: Arc<ReadAhead>,
     pub(crate) manifest_transfer: Arc<ManifestTransfer>,
     pub(crate) cache: OpenSegmentCache,
     /// Memory budget for caching the newest records of all partitions.
@@ -141,6 +144,11 @@ impl std::ops::Deref for PartitionManagerContext {
 }
 
 impl PartitionManagerContext {
+    /// Waits until `work` may transfer `bytes` under `replica.copy_bytes_per_second`. Cancel safe.
+    pub(crate) async fn wait_for_copy_limit(&self, work: DiskWork, bytes: u64) {
+        self.env.disk_scheduler.wait_for_limit(work, bytes, self.replica.copy_bytes_per_second).await;
+    }
+
     pub(crate) fn new(args: PartitionManagerArgs, tasks: TaskScope) -> Self {
         let mut recovered = args.recovered.clone();
         recovered.remove(&RaftGroupId::METADATA.0);
@@ -155,8 +163,13 @@ impl PartitionManagerContext {
             image_refreshed: OnceCell::new(),
             tasks,
             disk_guard: DiskGuard::new(),
-            produce_budget: Arc::new(Semaphore::new(broker_bytes)),
-            copy_resources: Arc::new(CopyResources::new(args.replica.copy_bytes_per_second)),
+            produce_budget: BrokerProduceBudget::new(broker_bytes),
+            copy_resources: Arc::new(CopyResources {
+                disk_scheduler: args.env.disk_scheduler.clone(),
+                catch_up: Arc::default(),
+                max_bytes_per_second: args.replica.copy_bytes_per_second,
+            }),
+            read_ahead: Arc::new(ReadAhead::new(args.env.disk_scheduler.clone(), memory.bytes / 4)),
             cache: OpenSegmentCache::new(
                 segments.max(SEGMENTS_OPEN_MIN).min(FileDescriptorBudget::current().cached_segments()),
             ),

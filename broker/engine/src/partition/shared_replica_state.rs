@@ -18,6 +18,7 @@ use wire::error_code::ErrorCode;
 use wire::ids::{BrokerId, LeaderEpoch, Offset, PartitionIndex, RaftGroupId, RaftIndex, ReplicaId, TopicId};
 
 use super::apply::replica_log::ReplicaLog;
+use super::fetch::read_ahead::ReadAhead;
 use super::keys::index_state::IndexedPrefix;
 use super::leader_epoch::leader_epoch;
 use super::remote::connection::RemoteStorage;
@@ -46,6 +47,7 @@ pub(crate) struct SharedReplicaState {
     pub log: Arc<ReplicaLog>,
     pub remote: Arc<RemoteStorage>,
     pub io: BlockingIoRunner,
+    pub read_ahead: Arc<ReadAhead>,
     pub disk_guard: DiskGuard,
     pub disk_wait: DiskResourceWaiter,
     pub topic: TopicId,

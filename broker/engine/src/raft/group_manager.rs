@@ -33,6 +33,7 @@ use super::running_group::RunningGroup;
 use super::service::monitor::ServiceMonitor;
 use super::snapshot_transfer::SnapshotExchange;
 use super::transport::connection::TrafficClass;
+use super::transport::follower_pacing::FollowerPacing;
 use super::transport::frame::{Frame, FrameKind};
 use super::transport::openraft_network::GroupNetworkFactory;
 use crate::runtime::{Env, InternalBrokerEvent, Listener, ReplicaEventReporter, TaskFailures};
@@ -124,6 +125,10 @@ impl RaftGroups {
 
     pub(crate) fn links(&self) -> &Arc<PeerTransportState> {
         &self.0.links
+    }
+
+    pub(crate) fn follower_pacing(&self) -> &FollowerPacing {
+        &self.0.links.follower_pacing
     }
 
     /// Returns a handle for communicating with the other brokers.

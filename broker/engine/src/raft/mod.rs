@@ -56,6 +56,7 @@ pub use service::table::BrokenLink;
 pub use snapshot_transfer::{
     MAX_MANIFEST_BYTES, MAX_RANGE_BYTES, OfferedSnapshot, SnapshotExchange, SnapshotRangeFetcher,
 };
+pub(crate) use transport::follower_pacing::FOLLOWER_PACING_LEVEL;
 pub use type_erased_value::TypeErasedValue;
 
 #[cfg(test)]

@@ -35,6 +35,7 @@ use std::sync::Arc;
 
 pub use accept_loop::AcceptLoop;
 pub use disk_io::disk_io;
+pub use disk_scheduler::{DiskScheduler, DiskWork};
 pub use fan_out_limiter::FanOutLimiter;
 pub use fatal_shutdown::{FatalShutdown, format_error_chain};
 pub use fd_limit::{FileDescriptorBudget, check_open_files, open_files_max, required_open_files};
@@ -71,6 +72,8 @@ pub struct Env {
     pub disk: Arc<dyn disk::Disk>,
     /// Runs blocking `disk` calls for async code.
     pub io: disk::BlockingIoRunner,
+    /// Runs the `disk` calls that move much data, and shares the disk among them and the WAL.
+    pub disk_scheduler: DiskScheduler,
     /// The network.
     pub net: Arc<dyn Net>,
     /// The local wall clock. Used only as an input to cluster time.

@@ -61,7 +61,7 @@ const DELETE: i8 = 1;
 const APPEND: i8 = 2;
 const SUBTRACT: i8 = 3;
 
-/// Broker settings that reassignment tools set for a move. They have no effect: `replica.copy_bytes_per_second` limits copying.
+/// Broker settings that reassignment tools set for a move. They have no effect: the disk scheduler paces copying.
 const THROTTLE_RATES: [&str; 3] = [
     "follower.replication.throttled.rate",
     "leader.replication.throttled.rate",

@@ -12,6 +12,7 @@ mod overdue_delayed_records;
 mod partition_lag_causes;
 mod queues;
 mod rejected_clients;
+mod saturated_volumes;
 mod slow_requests;
 mod tiered_storage;
 mod transactions;

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use super::findings::RuleFindings;
-use super::{outage, slow_requests, tiered_storage};
+use super::{outage, saturated_volumes, slow_requests, tiered_storage};
 use crate::cluster_snapshot::{Broker, BrokerLiveness, Disk, Facts, FsyncStats};
 use crate::format::{
     format_duration_ms, format_size, format_time_of_day, percent, pluralize, shell_quote, time_text as time,
@@ -16,6 +16,8 @@ use crate::{Cause, CauseImpact, Certainty, Code};
 const SLOW_FSYNC_US: u64 = 30_000;
 /// A mean fsync latency of at least this many microseconds is slow regardless of the other brokers.
 const VERY_SLOW_FSYNC_US: u64 = 250_000;
+/// A disk that delivers fewer bytes per second at its limit is slow, and not only busy.
+const MIN_HEALTHY_BANDWIDTH: u64 = 32 << 20;
 /// How many times slower than the other brokers a broker must be to count as slow.
 const SLOWNESS_FACTOR: u64 = 5;
 /// A round-trip time of at least this many microseconds counts as high network latency.
@@ -53,6 +55,7 @@ pub(super) fn diagnose_selected(facts: &Facts, ids: &BTreeSet<u32>) -> RuleFindi
         let causes = [
             missing_root_key(*id, broker),
             disk_space(*id, broker),
+            saturated_volumes::volume_at_limit(*id, broker),
             slow_disk(facts, *id, broker),
             high_network_latency(facts, *id, broker),
             clock_skew(*id, broker),
@@ -153,6 +156,9 @@ fn slow_disk(facts: &Facts, id: u32, broker: &Broker) -> Option<Cause> {
     let FsyncStats { mean_us, slowest_us, .. } = broker.syncs.as_ref().filter(|syncs| syncs.count > 0)?;
     let median = median_of_others(facts, id, mean_fsync_us);
     let is_slower = median.is_none_or(|median| *mean_us >= median.saturating_mul(SLOWNESS_FACTOR));
+    // On a volume at its limit, an fsync waits for the broker's other requests.
+    let is_slower = is_slower
+        && broker.saturation.as_ref().is_none_or(|load| load.bytes_per_second < MIN_HEALTHY_BANDWIDTH);
     if *mean_us < SLOW_FSYNC_US || !is_slower && *mean_us < VERY_SLOW_FSYNC_US {
         return None;
     }

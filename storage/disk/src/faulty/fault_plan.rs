@@ -96,6 +96,8 @@ pub struct DiskStats {
     pub writes: u64,
     /// Bytes written.
     pub bytes_written: u64,
+    /// Bytes that were synced, or read by calls that may wait for the device.
+    pub transferred_bytes: u64,
     /// Number of file syncs.
     pub syncs: u64,
     /// Number of directory syncs.

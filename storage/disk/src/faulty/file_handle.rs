@@ -2,12 +2,15 @@
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use super::fault_plan::{OpKind, io_error};
 use super::file_content::{FileContent, PAGE_SIZE};
 use super::shared_disk_state::SharedDisk;
-use crate::{DIRECT_ALIGN, DiskError, DiskFile, DiskLock, Result, locked};
+use crate::scheduled_job::current_pacing;
+use crate::{DIRECT_ALIGN, DeviceRequest, DiskError, DiskFile, DiskLock, Result, locked};
 
 /// Chunk size for writing zeros, in bytes.
 const ZERO_CHUNK_BYTES: usize = 1 << 16;
@@ -20,6 +23,8 @@ pub(super) struct FaultyFile {
     pub(super) generation: u64,
     pub(super) writable: bool,
     pub(super) direct: bool,
+    /// The bytes that were written through this handle since its last sync.
+    pub(super) unsynced_bytes: AtomicU64,
 }
 
 impl FaultyFile {
@@ -39,6 +44,24 @@ impl FaultyFile {
         }
         let source = io::Error::from(ErrorKind::PermissionDenied);
         Err(DiskError::Io { operation: kind.name(), path: self.path.clone(), source })
+    }
+
+    fn read(&self, buf: &mut [u8], offset: u64) -> Result<usize> {
+        self.check_alignment(OpKind::Read, buf, offset)?;
+        let mut state = self.shared.begin_op(OpKind::Read, &self.path, Some(self.generation))?;
+        if state.plan.read_fails() {
+            return Err(io_error(OpKind::Read, &self.path, "injected failure"));
+        }
+        drop(state);
+        Ok(locked(&self.content).read(buf, offset))
+    }
+
+    /// Counts a request that a real disk would send to its device. It takes no time here.
+    fn record_transfer(&self, bytes: u64) {
+        self.shared.state().plan.stats.transferred_bytes += bytes;
+        if let Some(pacing) = current_pacing() {
+            pacing.record(DeviceRequest { bytes, latency: Duration::ZERO });
+        }
     }
 
     /// Writes the chunks contiguously as a single operation.
@@ -62,6 +85,7 @@ impl FaultyFile {
         state.pages_used += added;
         state.plan.stats.bytes_written += write_len as u64;
         drop(state);
+        self.unsynced_bytes.fetch_add(write_len as u64, Ordering::Relaxed);
         let (mut position, mut remaining) = (offset, write_len);
         for chunk in chunks {
             let count = chunk.len().min(remaining);
@@ -78,20 +102,14 @@ impl FaultyFile {
 
 impl DiskFile for FaultyFile {
     fn read_at(&self, buf: &mut [u8], offset: u64) -> Result<usize> {
-        self.check_alignment(OpKind::Read, buf, offset)?;
-        let mut state = self.shared.begin_op(OpKind::Read, &self.path, Some(self.generation))?;
-        if state.plan.read_fails() {
-            return Err(io_error(OpKind::Read, &self.path, "injected failure"));
-        }
-        drop(state);
-        Ok(locked(&self.content).read(buf, offset))
+        self.read(buf, offset).inspect(|read| self.record_transfer(*read as u64))
     }
 
     fn read_nowait(&self, buf: &mut [u8], offset: u64) -> Result<bool> {
         if self.shared.state().plan.cold_cache {
             return Ok(false);
         }
-        Ok(self.read_at(buf, offset)? == buf.len())
+        Ok(self.read(buf, offset)? == buf.len())
     }
 
     fn write_at(&self, buf: &[u8], offset: u64) -> Result<()> {
@@ -113,6 +131,8 @@ impl DiskFile for FaultyFile {
             return Err(io_error(OpKind::Sync, &self.path, "injected failure"));
         }
         content.sync();
+        drop((state, content));
+        self.record_transfer(self.unsynced_bytes.swap(0, Ordering::Relaxed));
         Ok(())
     }
 

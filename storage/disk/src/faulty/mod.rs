@@ -226,6 +226,7 @@ impl Disk for FaultyDisk {
             generation,
             writable,
             direct: options.direct,
+            unsynced_bytes: 0.into(),
         }))
     }
 

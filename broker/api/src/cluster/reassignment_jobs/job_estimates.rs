@@ -21,6 +21,8 @@ use crate::routing::describe_brokers::{needs_recovery, topic_partition};
 /// Estimated time per replica in addition to copying its data: the replica is opened, catches up and is
 /// promoted to voter.
 const REPLICA_SETUP_TIME: Duration = Duration::from_secs(1);
+/// The lowest rate that an estimate assumes for a disk, whose capacity is underestimated while it has little to do.
+const MIN_COPY_RATE: u64 = 64 << 20;
 /// Number of replicas that a broker is assumed to receive concurrently.
 const CONCURRENT_MOVES_PER_BROKER: u32 = 16;
 /// Retry delay suggested to the client while other reassignments are in progress, in milliseconds.
@@ -87,7 +89,11 @@ impl Api {
             let topic_partition = topic_partition(topic, partition);
             estimate.steps.push(ReassignmentStep { topic_partition, from: step.from, to: step.to, bytes });
         }
-        let rate = self.access.deps().config.replica.copy_bytes_per_second.max(1);
+        let deps = self.access.deps();
+        // The other brokers probably have the same kind of disk, and their clients take some of it.
+        let disk_rate = deps.env.disk_scheduler.capacity().bytes_within(Duration::from_secs(1)) / 2;
+        let rate =
+            deps.config.replica.copy_bytes_per_second.unwrap_or(u64::MAX).min(disk_rate.max(MIN_COPY_RATE));
         let durations = arriving.values().map(|(bytes, count)| {
             Duration::from_millis(bytes.saturating_mul(1_000) / rate)
                 + REPLICA_SETUP_TIME * count.div_ceil(CONCURRENT_MOVES_PER_BROKER)

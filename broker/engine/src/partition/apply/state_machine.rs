@@ -31,7 +31,7 @@ use crate::runtime::{InternalBrokerEvent, format_error_chain};
 const MAX_APPLY_BATCH: usize = 64;
 
 /// How long to wait for the local WAL to persist a committed entry. After a timeout, batches are written to
-/// both the WAL and the segment for `DOUBLE_WRITE_PERIOD`.
+/// both the WAL and the segment for `DOUBLE_WRITE_PERIOD`, unless the disk is only saturated, which that would worsen.
 const LOCAL_WAL_TIMEOUT: Duration = Duration::from_millis(500);
 const DOUBLE_WRITE_PERIOD: Duration = Duration::from_secs(5);
 
@@ -73,8 +73,12 @@ impl PartitionStateMachine {
         if location.is_some() || self.double_write_until.is_some_and(|until| Instant::now() < until) {
             return location;
         }
-        if !matches!(timeout(LOCAL_WAL_TIMEOUT, self.wal.wait_durable()).await, Ok(Ok(()))) {
-            self.double_write_until = Some(Instant::now() + DOUBLE_WRITE_PERIOD);
+        let mut durable = std::pin::pin!(self.wal.wait_group_durable(group));
+        while timeout(LOCAL_WAL_TIMEOUT, &mut durable).await.is_err() {
+            if !self.wal.is_saturated() {
+                self.double_write_until = Some(Instant::now() + DOUBLE_WRITE_PERIOD);
+                break;
+            }
         }
         self.wal.entry_location(group, index)
     }

@@ -9,7 +9,7 @@ use futures::future::BoxFuture;
 use mutant::Mutant;
 use openraft::LinearizerOption;
 use openraft::errors::{LinearizableReadError, RaftError};
-use partition_log::{BufferBackedBatches, LogError, LogReader, ReadOutcome};
+use partition_log::{BufferBackedBatches, LogError, LogReader};
 use remote_log::{PendingDownload, TimeLookup};
 use tokio::time::{Instant, timeout_at};
 use wire::api_error::ApiError;
@@ -18,6 +18,7 @@ use wire::ids::{LeaderEpoch, Offset};
 use wire::record::{BatchHeader, filler_for_skipped, is_outside_transactions, settled};
 
 use super::high_watermark::OffsetWatermark;
+use super::read_ahead::LogReadRange;
 use super::request_response_types::{FetchResult, Isolation, ListedOffset, OffsetSpec};
 use crate::partition::remote::reads::{RemoteReadOutcome, slow_download_error};
 use crate::partition::replica::Replica;
@@ -481,15 +482,9 @@ impl Replica {
         }
         let (reader, mut position) = (self.core().log.reader(), self.skip_removed_gap(from));
         while position < upto {
-            let read = match reader.read(position, upto, max_bytes, true) {
-                Ok(ReadOutcome::Data(batches)) => Ok(batches),
-                Ok(ReadOutcome::WouldBlock) => {
-                    self.core().cold_reads.add([1], 0);
-                    let task_reader = reader.clone();
-                    self.core().io.run(move || read_blocking(&task_reader, position, upto, max_bytes)).await
-                }
-                Err(error) => Err(error),
-            };
+            let (core, range) = (self.core(), LogReadRange { from: position, upto, max_bytes });
+            let read =
+                core.read_ahead.read(self.group(), &reader, range, || core.cold_reads.add([1], 0)).await;
             position = match read {
                 Ok(batches) if batches.is_empty() && upto <= reader.next_offset() => upto,
                 Ok(batches) => return Ok((batches, None)),
@@ -550,19 +545,6 @@ impl Replica {
         ApiError::new(ErrorCode::StorageFault, format!("failed to read {} on this broker", self.name()))
             .reason(format_error_chain(error))
             .hint("retry, because an intact replica takes over; otherwise a scrub names the remedy")
-    }
-}
-
-fn read_blocking(
-    reader: &Arc<LogReader>,
-    from: Offset,
-    upto: Offset,
-    max_bytes: usize,
-) -> Result<BufferBackedBatches, LogError> {
-    match reader.read(from, upto, max_bytes, false)? {
-        ReadOutcome::Data(batches) => Ok(batches),
-        // Blocking reads never return this; if one did, an empty result would be correct.
-        ReadOutcome::WouldBlock => Ok(BufferBackedBatches::default()),
     }
 }
 

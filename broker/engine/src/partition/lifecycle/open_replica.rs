@@ -78,7 +78,6 @@ pub(crate) async fn open(
         let io = shared.env.io.clone();
         let snapshots = Arc::new(ReplicaSnapshotTransfer::new(
             log.clone(),
-            io.clone(),
             disk_wait.clone(),
             shared.copy_resources.clone(),
             shared.manifest_transfer.clone(),
@@ -100,6 +99,7 @@ pub(crate) async fn open(
         log,
         remote: shared.remote.clone(),
         io: shared.env.io.clone(),
+        read_ahead: shared.read_ahead.clone(),
         disk_guard,
         disk_wait,
         topic: local.topic.id,

@@ -13,7 +13,9 @@
 //! as their entry is on disk and no caller is waiting for it.
 
 use std::collections::VecDeque;
+use std::future::poll_fn;
 use std::sync::Arc;
+use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -153,8 +155,11 @@ impl Proposer {
             let throttle_delay = self.throttle.delay(&self.core);
             let delay = throttle_delay.or_else(|| self.linger.remaining(self.in_flight.len()));
             let check_interval = delay.unwrap_or(STALL_CHECK_INTERVAL);
-            let has_capacity =
-                delay.is_none() && self.retries.is_empty() && self.in_flight.len() < max_in_flight;
+            let waits_for_disk = poll_disks(&self.core, &Context::from_waker(Waker::noop())).is_pending();
+            let has_capacity = delay.is_none()
+                && !waits_for_disk
+                && self.retries.is_empty()
+                && self.in_flight.len() < max_in_flight;
             tokio::select! {
                 biased;
                 () = stop.cancelled() => break,
@@ -164,6 +169,7 @@ impl Proposer {
                     None => break,
                 },
                 () = tokio::time::sleep(check_interval), if !has_capacity => self.fail_stalled_requests(),
+                () = poll_fn(|context| poll_disks(&self.core, context)), if waits_for_disk => {}
                 Ok(()) = indexed.changed(), if throttle_delay.is_some() => {}
             }
         }
@@ -315,6 +321,7 @@ impl Proposer {
         let data = EntryData { durable_token: Some(token), ..entry.data.clone() };
         assert!(!data.body.is_empty(), "an entry that is already in the log must not be proposed again");
         self.core.record_proposed_bytes(data.body.len());
+        self.core.groups.follower_pacing().record_proposal(self.core.group_id().0, data.body.len());
         let sent = match entry.leader {
             Some(leader) => self.core.group.write(data).responder(responder).with_leader(leader).await,
             None => self.core.group.client_write_ff(data, Some(responder)).await,
@@ -400,6 +407,13 @@ impl Proposer {
         // outcome.
         self.in_flight.clear();
     }
+}
+
+/// Returns `Pending` while this is a heavy partition, and the volume of this broker or of a follower is at its limit.
+fn poll_disks(core: &SharedReplicaState, context: &Context<'_>) -> Poll<()> {
+    let group = core.group_id().0;
+    ready!(core.groups.wal().poll_room_for_proposal(group, context));
+    core.groups.follower_pacing().poll_room_for_proposal(group, context)
 }
 
 fn size_in_entry(request: &QueuedProduceChunk) -> usize {

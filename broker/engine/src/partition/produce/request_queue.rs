@@ -5,13 +5,13 @@
 //! interleaved with them, and no chunk is proposed after the request is withdrawn.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use mutant::Mutant;
 use partition_log::ContentChecksum;
-use raft_store::{WalSpaceBudget, WalSpacePermit};
+use raft_store::{LIGHT_WRITER_BYTES, WalSpaceBudget, WalSpacePermit};
 use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::{Instant, timeout_at};
 use wire::api_error::ApiError;
@@ -27,8 +27,10 @@ use super::raft_entry_packing::split_into_chunks;
 pub(crate) const REPLICA_BYTES_MAX: usize = 32 << 20;
 /// Maximum number of queued requests per replica. With very small batches this limit is reached first.
 pub(crate) const REPLICA_ITEMS_MAX: usize = 8192;
-/// How long a produce request waits for queue space before it is rejected.
+/// A request that waits for queue space is rejected once no heavy partition has freed any for this long.
 const BACKPRESSURE_TIMEOUT: Duration = Duration::from_millis(500);
+/// The longest wait while the queues advance. A rejection makes a Kafka client pause all of its partitions.
+const MAX_BACKPRESSURE_WAIT: Duration = Duration::from_secs(5);
 /// Retry delay suggested to a producer whose request was rejected.
 const RETRY_AFTER_MS: u32 = 200;
 
@@ -120,6 +122,16 @@ pub(crate) struct ProduceCapacityPermits {
     broker: OwnedSemaphorePermit,
     /// Once the entry is in the WAL, the WAL itself counts its bytes.
     wal: WalSpacePermit,
+    /// Set if the partition is heavy.
+    completions: Option<Arc<AtomicU64>>,
+}
+
+impl Drop for ProduceCapacityPermits {
+    fn drop(&mut self) {
+        if let Some(completions) = &self.completions {
+            completions.fetch_add(1, Ordering::Relaxed);
+        }
+    }
 }
 
 impl QueuedProduceChunk {
@@ -153,14 +165,44 @@ pub(crate) struct ProduceChunkHandle {
     pub response: oneshot::Receiver<Result<WrittenBatchPosition, ApiError>>,
 }
 
+/// The bytes that the produce queues of all replicas of a broker may hold.
+#[derive(Debug, Clone)]
+pub(crate) struct BrokerProduceBudget {
+    shared: Arc<Semaphore>,
+    /// A sixteenth more, with which a partition that holds little passes the heavy ones that wait for `shared`.
+    light_reserve: Arc<Semaphore>,
+    /// The number of requests of heavy partitions that have freed their space.
+    heavy_completions: Arc<AtomicU64>,
+}
+
+impl BrokerProduceBudget {
+    pub(crate) fn new(bytes: usize) -> Self {
+        Self {
+            shared: Arc::new(Semaphore::new(bytes)),
+            light_reserve: Arc::new(Semaphore::new(bytes / 16)),
+            heavy_completions: Arc::default(),
+        }
+    }
+
+    /// `replica_bytes` is what the replica holds, including `bytes`.
+    async fn acquire(&self, bytes: usize, replica_bytes: usize) -> Result<OwnedSemaphorePermit, ApiError> {
+        let needs_reserve =
+            replica_bytes as u64 <= LIGHT_WRITER_BYTES && self.shared.available_permits() < bytes;
+        let reserved = u32::try_from(bytes).ok().filter(|_| needs_reserve);
+        match reserved.and_then(|bytes| self.light_reserve.clone().try_acquire_many_owned(bytes).ok()) {
+            Some(permit) => Ok(permit),
+            None => acquire_bytes(&self.shared, bytes).await,
+        }
+    }
+}
+
 /// The sending side of a replica's produce queue.
 #[derive(Debug)]
 pub(crate) struct ProduceQueue {
     sender: mpsc::Sender<QueuedProduceChunk>,
     /// Remaining byte budget of this replica.
     replica_budget: Arc<Semaphore>,
-    /// Remaining byte budget of the whole broker.
-    broker_budget: Arc<Semaphore>,
+    broker_budget: BrokerProduceBudget,
     /// Free space in the WAL until files are released.
     wal_budget: WalSpaceBudget,
     /// Makes callers wait for capacity in arrival order, so that a producer's batches are never reordered.
@@ -170,7 +212,7 @@ pub(crate) struct ProduceQueue {
 impl ProduceQueue {
     /// Creates a queue and the receiver for the proposer.
     pub(crate) fn new(
-        broker_budget: Arc<Semaphore>,
+        broker_budget: BrokerProduceBudget,
         wal_budget: WalSpaceBudget,
     ) -> (Self, mpsc::Receiver<QueuedProduceChunk>) {
         let (sender, receiver) = mpsc::channel(REPLICA_ITEMS_MAX);
@@ -179,13 +221,12 @@ impl ProduceQueue {
     }
 
     /// Returns the bytes currently reserved by this replica's requests.
-    #[cfg(test)]
     pub(crate) fn held_bytes(&self) -> usize {
         REPLICA_BYTES_MAX - self.replica_budget.available_permits()
     }
 
-    /// Queues the batches of a request in chunks that each fit into one entry. Waits briefly for capacity,
-    /// then rejects the request.
+    /// Queues the batches of a request in chunks that each fit into one entry. Waits for capacity while
+    /// the broker's queues advance, and otherwise rejects the request.
     ///
     /// # Errors
     /// [`ErrorCode::Overloaded`], [`ErrorCode::StorageFull`], [`ErrorCode::Timeout`] or
@@ -198,18 +239,22 @@ impl ProduceQueue {
         deadline: Instant,
         guard: Option<KeyGuard>,
     ) -> Result<Vec<ProduceChunkHandle>, ApiError> {
-        let until = deadline.min(Instant::now() + BACKPRESSURE_TIMEOUT);
+        let give_up_at = deadline.min(Instant::now() + MAX_BACKPRESSURE_WAIT);
         // A task that writes to many partitions exhausts Tokio's budget. Its yields must not count as a full queue.
         let admit = tokio::task::coop::unconstrained(self.admit(batches, checksums, acks, deadline, guard));
-        let admitted = timeout_at(until, admit).await;
-        admitted.unwrap_or_else(|_| {
-            Err(match Instant::now() >= deadline {
+        let mut admit = std::pin::pin!(admit);
+        let completions = || self.broker_budget.heavy_completions.load(Ordering::Relaxed);
+        loop {
+            let (before, until) = (completions(), give_up_at.min(Instant::now() + BACKPRESSURE_TIMEOUT));
+            match timeout_at(until, &mut admit).await {
+                Ok(admitted) => return admitted,
                 // Waiting longer would not help: the disk is full.
-                _ if self.wal_budget.is_reduced() => wal_full_error(),
-                true => timeout_error(),
-                false => overloaded_error(),
-            })
-        })
+                Err(_) if self.wal_budget.is_reduced() => return Err(wal_full_error()),
+                Err(_) if Instant::now() >= deadline => return Err(timeout_error()),
+                Err(_) if until == give_up_at || completions() == before => return Err(overloaded_error()),
+                Err(_) => {}
+            }
+        }
     }
 
     async fn admit(
@@ -227,8 +272,10 @@ impl ProduceQueue {
         let _admission = self.admission_lock.lock().await;
         let reservation = Some(Arc::new(ProduceCapacityPermits {
             replica: acquire_bytes(&self.replica_budget, bytes).await?,
-            broker: acquire_bytes(&self.broker_budget, bytes).await?,
+            broker: self.broker_budget.acquire(bytes, self.held_bytes()).await?,
             wal: self.wal_budget.acquire(u64::try_from(bytes).unwrap_or(u64::MAX)).await,
+            completions: (self.held_bytes() as u64 > LIGHT_WRITER_BYTES)
+                .then(|| self.broker_budget.heavy_completions.clone()),
         }));
         let ticket = Arc::new(ProduceRequestClaimState::default());
         // Reserve a slot for every chunk before queuing any of them.
@@ -315,7 +362,7 @@ mod tests {
             || 1,
         )
         .expect("WAL should open");
-        ProduceQueue::new(Arc::new(Semaphore::new(256 << 20)), wal.budget().clone())
+        ProduceQueue::new(BrokerProduceBudget::new(256 << 20), wal.budget().clone())
     }
 
     fn test_deadline() -> Instant {
@@ -358,6 +405,41 @@ mod tests {
             .enqueue(vec![Bytes::from_static(b"x")], vec![None], Acks::All, test_deadline(), None)
             .await
             .expect("drained queue should have capacity");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn light_partition_passes_those_that_wait_for_the_brokers_budget() {
+        let budget = BrokerProduceBudget::new(4 << 20);
+        let [(heavy, _heavy_receiver), (light, _light_receiver)] =
+            [(); 2].map(|()| ProduceQueue::new(budget.clone(), queue().0.wal_budget));
+        let enqueue = async |queue: &ProduceQueue, bytes: usize| {
+            let batches = vec![Bytes::from(vec![0; bytes])];
+            queue.enqueue(batches, vec![None], Acks::All, test_deadline(), None).await.is_ok()
+        };
+        assert!(enqueue(&heavy, 4 << 20).await);
+        assert_eq!(tokio::join!(biased; enqueue(&heavy, 1_000), enqueue(&light, 40_000)), (false, true));
+        assert!(!enqueue(&light, 40_000).await, "the partition is no longer light");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn requests_wait_for_a_queue_that_advances_but_not_forever() {
+        let (queue, mut receiver) =
+            ProduceQueue::new(BrokerProduceBudget::new(1 << 20), queue().0.wal_budget);
+        let deadline = Instant::now() + Duration::from_secs(30);
+        let enqueue =
+            |_| queue.enqueue(vec![Bytes::from(vec![0; 1 << 20])], vec![None], Acks::All, deadline, None);
+        let drain = async {
+            while let Some(_request) = receiver.recv().await {
+                tokio::time::sleep(Duration::from_millis(300)).await;
+            }
+        };
+        let results = tokio::select! {
+            results = futures::future::join_all((0..20).map(enqueue)) => results,
+            () = drain => unreachable!("the queue is open"),
+        };
+        let codes: Vec<_> =
+            results.iter().map(|result| result.as_ref().err().map(|error| error.code)).collect();
+        assert_eq!(codes, [[None; 17].as_slice(), &[Some(ErrorCode::Overloaded); 3]].concat());
     }
 
     #[tokio::test]

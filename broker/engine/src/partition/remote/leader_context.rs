@@ -13,8 +13,8 @@ use wire::api_error::ApiError;
 use super::connection::{RemoteAccess, RemoteStorage};
 use super::quarantine::RemoteSegmentId;
 use crate::partition::replica::Replica;
-use crate::partition::replication::segment_copy_throttle::SegmentCopyThrottle;
 use crate::queue::Backoff;
+use crate::runtime::memory_limit;
 
 /// Timeout for committing or fencing an upload.
 pub(super) const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -36,22 +36,23 @@ pub(super) struct BrokerWriteLimits {
     pub chunks: Arc<Semaphore>,
     pub cleanup_requests: Semaphore,
     pub verifications: Semaphore,
-    pub throttle: SegmentCopyThrottle,
+    pub max_bytes_per_second: Option<u64>,
     /// Wakes all idle tasks together, which is cheaper than a timer for each.
     pub tick: Notify,
     next_warning: Mutex<Instant>,
 }
 
 impl BrokerWriteLimits {
-    pub(super) fn new(bytes_per_second: u64) -> Self {
-        // Enough to reach the rate limit if a request takes half a second.
-        let chunks = (bytes_per_second / 2 / CHUNK_BYTES as u64).clamp(4, 64);
+    pub(super) fn new(max_bytes_per_second: Option<u64>) -> Self {
+        // Enough to reach the limit if a request takes half a second. Without one, a thirty-second of the memory.
+        let bytes = max_bytes_per_second.map_or(memory_limit().bytes / 32, |rate| rate / 2);
+        let chunks = (bytes / CHUNK_BYTES as u64).clamp(4, 64);
         Self {
             segments: Semaphore::new(MAX_CONCURRENT_SEGMENTS),
             chunks: Arc::new(Semaphore::new(disk::saturating_usize(chunks))),
             cleanup_requests: Semaphore::new(MAX_CONCURRENT_CLEANUP_REQUESTS),
             verifications: Semaphore::new(MAX_CONCURRENT_VERIFICATIONS),
-            throttle: SegmentCopyThrottle::new(bytes_per_second),
+            max_bytes_per_second,
             tick: Notify::new(),
             next_warning: Mutex::new(Instant::now()),
         }

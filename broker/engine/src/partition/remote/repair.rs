@@ -11,6 +11,7 @@ use wire::api_error::ApiError;
 use wire::ids::Offset;
 
 use super::verification::{DamagedObjects, RemoteSegmentVerifier};
+use crate::runtime::DiskWork;
 
 impl RemoteSegmentVerifier<'_> {
     /// Repairs as many objects as possible, and marks them in `damaged`. `index` is `None` if it is damaged.
@@ -88,8 +89,8 @@ impl RemoteSegmentVerifier<'_> {
         let read = move || reader.read_once(from, end, max_bytes).map(|batches| batches.to_contiguous());
         self.remote
             .env
-            .io
-            .run(read)
+            .disk_scheduler
+            .run(DiskWork::Upload, read)
             .await
             .inspect_err(|error| self.replica.core().log.record_read_error(error))
             .ok()

@@ -24,6 +24,7 @@ use super::leader_context::{PROPOSE_TIMEOUT, TieredLeaderContext};
 use super::upload_status::{UploadScope, UploadStatus};
 use crate::metadata::feature_level;
 use crate::partition::replica::Replica;
+use crate::runtime::DiskWork;
 
 /// Attempts to store one object, which span at least 15 s, before the other partitions get their turn.
 const MAX_PUT_ATTEMPTS: u32 = 9;
@@ -201,7 +202,7 @@ impl<'a> SegmentUpload<'a> {
         let (replica, env) = (&self.leader.replica, &self.leader.remote.env);
         let (end, max_bytes) = (self.range.offsets.end, env.remote_tuning.chunk_bytes);
         let (reader, writer) = (self.reader.clone(), self.writer.clone());
-        let read = env.io.run(move || {
+        let read = env.disk_scheduler.run(DiskWork::Upload, move || {
             let mut writer = locked(&writer);
             let batches = reader.read_once(writer.next_offset(), end, max_bytes)?;
             Ok::<_, LogError>((!batches.is_empty()).then(|| writer.add_chunk(&batches)))
@@ -220,7 +221,8 @@ impl<'a> SegmentUpload<'a> {
     async fn put(&self, object: EncodedObject) -> Result<(), ApiError> {
         let (leader, bytes, mut failures) = (self.leader, object.content.len() as u64, 0);
         loop {
-            leader.limits.throttle.acquire(bytes).await;
+            let limit = leader.limits.max_bytes_per_second;
+            leader.remote.env.disk_scheduler.wait_for_limit(DiskWork::Upload, bytes, limit).await;
             let put = self.access.store.put(object.name.clone(), object.content.clone());
             let Err(error) = leader.remote.request(put).await else { break };
             failures += 1;

@@ -10,7 +10,6 @@ pub(crate) mod leader_transfer;
 pub(crate) mod leader_transfer_backoff;
 pub(crate) mod learner_disk_full;
 pub(crate) mod manifest_transfer;
-pub(crate) mod segment_copy_throttle;
 pub(crate) mod segment_download;
 mod segment_range_request;
 pub(crate) mod snapshot_install;

@@ -3,59 +3,46 @@
 //! The missing end of the replica's active segment is written into that segment's file. Other segments go to
 //! `incoming/`. A failed attempt keeps what it has written, and the next one continues there.
 //!
-//! The rate limit applies only to the first copy of a catch-up. A follow-up copy has the records that were written
-//! meanwhile, which a replica that is in sync also receives without a limit. A catch-up therefore ends even if the
-//! limit is below the write rate.
+//! Only the first copy of a catch-up is background work, and subject to the rate limit. A follow-up copy has the records
+//! that were written meanwhile, which a replica that is in sync also receives at once. A catch-up therefore ends even if
+//! the first copy is slower than the writes.
 
 use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use disk::{BlockingIoRunner, DiskError};
+use disk::DiskError;
 use futures::StreamExt as _;
 use futures::stream::{self, BoxStream};
 use partition_log::{IncomingSegmentWriter, LogError, SegmentExtension, SegmentInfo, prune_incoming};
 use tokio::sync::MutexGuard;
-use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 use wire::ids::BrokerId;
 
 use super::catch_up_scheduler::{CatchUpScheduler, ScheduledCopy};
-use super::segment_copy_throttle::SegmentCopyThrottle;
 use super::segment_range_request::SegmentRangeRequest;
 use crate::partition::apply::replica_log::ReplicaLog;
 use crate::partition::storage::disk_guard::SnapshotSpaceReservation;
 use crate::partition::storage::manifest::ReplicaStateManifest;
 use crate::partition::storage::wait_for_disk_space::DiskResourceWaiter;
 use crate::raft::{MAX_RANGE_BYTES, SnapshotRangeFetcher};
-use crate::runtime::{InternalBrokerEvent, format_error_chain};
+use crate::runtime::{DiskScheduler, DiskWork, InternalBrokerEvent, format_error_chain};
 
 /// The ranges that one copy has in flight. They match the window of Raft replication, so that a copy is not slower
 /// than the writes on a link with a long round trip.
 const MAX_RANGES_IN_FLIGHT: usize = 4;
-/// A copy syncs its file after this many bytes, because an fsync of the WAL can have to wait for all of them.
-const SYNC_INTERVAL_BYTES: u64 = 8 << 20;
 
 /// What the copies of all replicas of a broker share.
 #[derive(Debug)]
 pub(crate) struct CopyResources {
-    pub(crate) throttle: SegmentCopyThrottle,
-    pub(crate) scheduler: Arc<CatchUpScheduler>,
-    /// Held during a periodic sync and for as long again, which leaves half of the disk's time to clients.
-    disk_share: tokio::sync::Mutex<()>,
-}
-
-impl CopyResources {
-    pub(crate) fn new(bytes_per_second: u64) -> Self {
-        let throttle = SegmentCopyThrottle::new(bytes_per_second);
-        Self { throttle, scheduler: Arc::default(), disk_share: tokio::sync::Mutex::default() }
-    }
+    pub(crate) disk_scheduler: DiskScheduler,
+    pub(crate) catch_up: Arc<CatchUpScheduler>,
+    pub(crate) max_bytes_per_second: Option<u64>,
 }
 
 /// One attempt to pull the segments of a snapshot.
 pub(super) struct SnapshotDownload {
     pub(super) log: Arc<ReplicaLog>,
-    pub(super) io: BlockingIoRunner,
     pub(super) disk_wait: DiskResourceWaiter,
     pub(super) resources: Arc<CopyResources>,
     pub(super) fetcher: SnapshotRangeFetcher,
@@ -83,7 +70,7 @@ impl SnapshotDownload {
     /// Returns once the replica has every segment of the manifest on its disk.
     pub(super) async fn run(&self, source: BrokerId, manifest: &ReplicaStateManifest) -> io::Result<()> {
         let plan = self.plan(manifest).await?;
-        let copy = self.resources.scheduler.schedule(
+        let copy = self.resources.catch_up.schedule(
             (self.log.group(), self.log.env.identity.replica),
             source,
             plan.bytes,
@@ -99,7 +86,7 @@ impl SnapshotDownload {
 
     async fn plan(&self, manifest: &ReplicaStateManifest) -> io::Result<DownloadPlan> {
         let (log, segments) = (self.log.clone(), manifest.state.segments.clone());
-        let planned = self.io.run(move || {
+        let planned = self.resources.disk_scheduler.run(DiskWork::ReplicaCopy, move || {
             let (reader, mut extension, mut whole_segments) = (log.reader(), None, Vec::new());
             for segment in segments.into_iter().filter(|segment| !reader.has_segment(segment)) {
                 match log.lock().log.extend_segment(&segment) {
@@ -179,7 +166,7 @@ impl SnapshotDownload {
     /// Returns the file, and the position from which to continue.
     async fn open_incoming(&self, segment: SegmentInfo) -> io::Result<(SegmentDestination, u64)> {
         let log = self.log.clone();
-        self.store(move || {
+        self.store(DiskWork::ReplicaCopy, move || {
             let writer =
                 IncomingSegmentWriter::open(log.env.disk.clone(), &log.env.identity.dir, segment.base)?;
             let position = writer.downloaded_bytes()?;
@@ -198,14 +185,14 @@ impl SnapshotDownload {
         reservation: &mut SnapshotSpaceReservation,
     ) -> io::Result<()> {
         let mut ranges = self.pull_ranges(segment, position, copy);
-        let mut synced_position = position;
+        let work = if copy.is_follow_up() { DiskWork::CatchUp } else { DiskWork::ReplicaCopy };
         while let Some(bytes) = ranges.next().await {
             let bytes = bytes?;
             let count = bytes.len() as u64;
             self.disk_wait.consume_reservation(reservation, count).await?;
             let (log, file, files) =
                 (self.log.clone(), destination.clone(), self.lock_files(&destination).await?);
-            self.store(move || match file {
+            self.store(work, move || match file {
                 SegmentDestination::Active(local) => local.write_at(&mut log.lock().log, position, &bytes),
                 SegmentDestination::Incoming(writer) => writer.write_at(position, &bytes),
             })
@@ -214,13 +201,9 @@ impl SnapshotDownload {
             position += count;
             copy.record_range(count);
             self.log.env.probe.emit(|replica| InternalBrokerEvent::RangeDownloaded { replica });
-            if position - synced_position >= SYNC_INTERVAL_BYTES {
-                self.sync_and_yield(destination.clone()).await?;
-                synced_position = position;
-            }
         }
         let _files = self.lock_files(&destination).await?;
-        self.store(move || match destination {
+        self.store(work, move || match destination {
             SegmentDestination::Active(local) => local.finish(),
             SegmentDestination::Incoming(writer) => writer.finish(&segment),
         })
@@ -250,7 +233,8 @@ impl SnapshotDownload {
         let admitted = async {
             copy.wait_for_turn().await;
             if !copy.is_follow_up() {
-                self.resources.throttle.acquire(request.length.into()).await;
+                let (bytes, limit) = (request.length.into(), self.resources.max_bytes_per_second);
+                self.resources.disk_scheduler.wait_for_limit(DiskWork::ReplicaCopy, bytes, limit).await;
             }
             request
         };
@@ -264,19 +248,6 @@ impl SnapshotDownload {
             return Err(io::Error::new(io::ErrorKind::InvalidData, "peer sent a range of the wrong length"));
         }
         Ok(bytes)
-    }
-
-    async fn sync_and_yield(&self, destination: SegmentDestination) -> io::Result<()> {
-        let _share = self.resources.disk_share.lock().await;
-        let (files, started) = (self.lock_files(&destination).await?, Instant::now());
-        self.store(move || match destination {
-            SegmentDestination::Active(local) => local.sync(),
-            SegmentDestination::Incoming(writer) => writer.sync(),
-        })
-        .await?;
-        drop(files);
-        sleep(started.elapsed()).await;
-        Ok(())
     }
 
     /// Guards an operation on the active segment. A flush that overlaps another sync of it would not wait for that sync, nor
@@ -294,9 +265,10 @@ impl SnapshotDownload {
     /// because the leader will offer the snapshot again.
     async fn store<T: Send + 'static>(
         &self,
+        work: DiskWork,
         operation: impl FnOnce() -> Result<T, LogError> + Send + 'static,
     ) -> io::Result<T> {
-        self.io.run(operation).await.map_err(|error| {
+        self.resources.disk_scheduler.run(work, operation).await.map_err(|error| {
             if let LogError::Disk(cause) = &error
                 && is_fatal(cause)
             {

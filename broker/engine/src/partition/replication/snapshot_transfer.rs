@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use disk::{BlockingIoRunner, locked};
+use disk::locked;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use partition_log::{LogError, SegmentPin};
@@ -35,6 +35,7 @@ use crate::partition::storage::wait_for_disk_space::DiskResourceWaiter;
 use crate::raft::{
     MAX_RANGE_BYTES, OfferedSnapshot, SnapshotExchange, SnapshotMeta, SnapshotRangeFetcher, TypeErasedValue,
 };
+use crate::runtime::DiskWork;
 
 /// How long the leader rejects requests for a corrupt segment. Then it allows one more attempt, because the
 /// read error may have been transient or the segment may have been rewritten.
@@ -44,7 +45,6 @@ const CORRUPT_SEGMENT_BACKOFF: Duration = Duration::from_secs(60 * 60);
 #[derive(Debug)]
 pub(crate) struct ReplicaSnapshotTransfer {
     log: Arc<ReplicaLog>,
-    io: BlockingIoRunner,
     disk_wait: DiskResourceWaiter,
     resources: Arc<CopyResources>,
     manifests: Arc<ManifestTransfer>,
@@ -61,7 +61,6 @@ pub(crate) struct ReplicaSnapshotTransfer {
 impl ReplicaSnapshotTransfer {
     pub(crate) fn new(
         log: Arc<ReplicaLog>,
-        io: BlockingIoRunner,
         disk_wait: DiskResourceWaiter,
         resources: Arc<CopyResources>,
         manifests: Arc<ManifestTransfer>,
@@ -69,7 +68,6 @@ impl ReplicaSnapshotTransfer {
     ) -> Self {
         Self {
             log,
-            io,
             disk_wait,
             resources,
             manifests,
@@ -126,7 +124,6 @@ impl SnapshotExchange for ReplicaSnapshotTransfer {
     ) -> BoxFuture<'static, io::Result<TypeErasedValue>> {
         let download = SnapshotDownload {
             log: self.log.clone(),
-            io: self.io.clone(),
             disk_wait: self.disk_wait.clone(),
             resources: self.resources.clone(),
             fetcher,
@@ -153,9 +150,12 @@ impl SnapshotExchange for ReplicaSnapshotTransfer {
             if manifest.last_applied > log.lock().applied {
                 let pins = snapshot_install::pin_reused_segments(&log, &manifest);
                 *locked(&reused_segments) = pins;
-                let (io, task_log, offered) = (download.io.clone(), log.clone(), manifest.clone());
+                let (task_log, offered) = (log.clone(), manifest.clone());
                 download.run(from, &manifest).await?;
-                io.run(move || quarantine_before_snapshot(&task_log, &offered))
+                download
+                    .resources
+                    .disk_scheduler
+                    .run(DiskWork::CatchUp, move || quarantine_before_snapshot(&task_log, &offered))
                     .await
                     .map_err(io::Error::other)?;
             }
@@ -177,7 +177,8 @@ impl SnapshotExchange for ReplicaSnapshotTransfer {
         if let Some(range) = self.manifests.read_range(&request) {
             return std::future::ready(range).boxed();
         }
-        let (log, io, corrupt) = (self.log.clone(), self.io.clone(), self.corrupt.clone());
+        let (log, scheduler, corrupt) =
+            (self.log.clone(), self.resources.disk_scheduler.clone(), self.corrupt.clone());
         async move {
             let range = SegmentRangeRequest::decode(&request)?;
             if range.base == NO_SEGMENT {
@@ -194,7 +195,7 @@ impl SnapshotExchange for ReplicaSnapshotTransfer {
             let length = usize::try_from(range.length).unwrap_or(MAX_RANGE_BYTES).min(MAX_RANGE_BYTES);
             let reader = log.reader();
             let task_reader = reader.clone();
-            let read = io.run(move || match length {
+            let read = scheduler.run(DiskWork::ReplicaCopy, move || match length {
                 0 => task_reader.verify_segment(range.base).map(|()| Bytes::new()),
                 _ => task_reader.read_segment_range(range.base, range.generation, range.position, length),
             });

@@ -82,7 +82,7 @@ async fn scrub_due(
         + shared.logs().iter().map(|log| size(log) + 2 * REPLICA_COST_BYTES).sum::<u64>();
     let rate = (cost.saturating_mul(2_000) / interval_ms)
         .max(MIN_BYTES_PER_SECOND)
-        .min(shared.storage.scrub_bytes_per_second);
+        .min(shared.storage.scrub_bytes_per_second.unwrap_or(u64::MAX));
     let pass = Arc::new(ScrubPass::new(
         ScrubOptions::default(),
         Some(rate),

@@ -27,7 +27,7 @@ pub(super) async fn scrub(shared: &Arc<PartitionManagerContext>, pass: &ScrubPas
     let mut damaged_wal_files = Vec::new();
     for seq in shared.wal.live_files() {
         match shared.wal.verify_file(seq).await.map_err(|error| ScrubError::from_storage(fatal, &error))? {
-            Some(bytes) => pass.throttle(bytes).await?,
+            Some(bytes) => pass.pace(&shared.env.disk_scheduler, bytes).await?,
             None => damaged_wal_files.push(data_dir_layout::wal_file(&shared.root, seq)),
         }
     }

@@ -169,7 +169,12 @@ impl ReplicaScrubber<'_> {
             };
             let local_request = ReplicaReadRequest { headers_only: false, ..request(their_end) };
             let Ok(ours) = read_replica(self.shared, self.log.clone(), local_request).await else { break };
-            self.pass.throttle(ours.batches.iter().map(|batch| batch.len() as u64).sum()).await?;
+            self.pass
+                .pace(
+                    &self.shared.env.disk_scheduler,
+                    ours.batches.iter().map(|batch| batch.len() as u64).sum(),
+                )
+                .await?;
             let end = Offset(ours.range_end.unwrap_or(ours.local_start)).min(their_end).min(segment.next);
             if end <= from {
                 break;

@@ -7,8 +7,7 @@ use disk::{DiskError, locked};
 use tokio_util::sync::CancellationToken;
 
 use super::report::{ScrubOptions, ScrubProgress};
-use crate::partition::replication::segment_copy_throttle::SegmentCopyThrottle;
-use crate::runtime::{FatalShutdown, format_error_chain};
+use crate::runtime::{DiskScheduler, DiskWork, FatalShutdown, format_error_chain};
 
 /// Why a check or a repair has no result.
 #[derive(Debug)]
@@ -34,7 +33,8 @@ pub(super) struct ScrubPass {
     pub progress: Mutex<ScrubProgress>,
     /// Ends the pass between two steps. Dropping its future could interrupt a flush or a checkpoint.
     pub stop: CancellationToken,
-    throttle: Option<SegmentCopyThrottle>,
+    /// Spreads the background scrub over its interval.
+    bytes_per_second: Option<u64>,
 }
 
 impl ScrubPass {
@@ -46,7 +46,7 @@ impl ScrubPass {
     ) -> Self {
         let progress =
             Mutex::new(ScrubProgress { is_running: true, total_bytes, ..ScrubProgress::default() });
-        Self { options, progress, stop, throttle: bytes_per_second.map(SegmentCopyThrottle::new) }
+        Self { options, progress, stop, bytes_per_second }
     }
 
     /// Runs a cancel-safe future until the pass is stopped.
@@ -55,11 +55,8 @@ impl ScrubPass {
     }
 
     /// Waits until this many bytes may be read.
-    pub(super) async fn throttle(&self, bytes: u64) -> Result<(), ScrubError> {
-        match &self.throttle {
-            Some(throttle) => self.wait(throttle.acquire(bytes)).await,
-            None => self.wait(tokio::task::yield_now()).await,
-        }
+    pub(super) async fn pace(&self, scheduler: &DiskScheduler, bytes: u64) -> Result<(), ScrubError> {
+        self.wait(scheduler.wait_for_limit(DiskWork::Scrub, bytes, self.bytes_per_second)).await
     }
 
     /// Records a failure, which does not end the pass.

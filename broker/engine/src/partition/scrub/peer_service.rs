@@ -18,7 +18,7 @@ use crate::partition::manager_context::PartitionManagerContext;
 use crate::partition::storage::retention;
 use crate::queue::SCHEDULE_QUEUE_ID;
 use crate::raft::{Hello, PeerLiveness, PeerService};
-use crate::runtime::format_error_chain;
+use crate::runtime::{DiskWork, format_error_chain};
 
 /// The size of the batches in one response, unless a single batch is larger.
 pub(super) const READ_BYTES: usize = 1 << 20;
@@ -115,7 +115,8 @@ pub(super) async fn read_replica(
     request: ReplicaReadRequest,
 ) -> Result<ReplicaReadResponse, String> {
     let (reader, task_log, offsets) = (log.reader(), log.clone(), request.offsets);
-    let response = shared.env.io.run(move || read_blocking(&task_log, &request)).await;
+    let read = move || read_blocking(&task_log, &request);
+    let response = shared.env.disk_scheduler.run(DiskWork::Scrub, read).await;
     let response = response.map_err(|error| format_error_chain(&error))?;
     if let Some(offsets) = offsets.filter(|_| response.range_end.is_some() && !response.is_intact) {
         if log.is_replaced(&reader).await {

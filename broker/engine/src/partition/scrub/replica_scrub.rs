@@ -34,7 +34,7 @@ impl ReplicaScrubber<'_> {
             }
             _ => (Offset(0), self.shared.groups.peers().time().now_ms()),
         };
-        self.pass.throttle(REPLICA_COST_BYTES).await?;
+        self.pass.pace(&self.shared.env.disk_scheduler, REPLICA_COST_BYTES).await?;
         self.repair_small_files().await?;
         let count = |bytes| {
             locked(&self.pass.progress).verified_bytes += bytes;

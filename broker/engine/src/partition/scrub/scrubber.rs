@@ -11,6 +11,7 @@ use super::replica_damage::DamagedSegment;
 use super::report::{FindingState, ScrubFinding};
 use crate::partition::apply::replica_log::ReplicaLog;
 use crate::partition::manager_context::PartitionManagerContext;
+use crate::runtime::DiskWork;
 use crate::runtime::InternalBrokerEvent;
 
 pub(super) struct ReplicaScrubber<'a> {
@@ -44,7 +45,8 @@ impl<'a> ReplicaScrubber<'a> {
             return Err(ScrubError::Interrupted);
         }
         let log = self.log.clone();
-        self.shared.env.io.run(move || work(&log)).await.map_err(|error| self.storage_error(&error))
+        let result = self.shared.env.disk_scheduler.run(DiskWork::Scrub, move || work(&log)).await;
+        result.map_err(|error| self.storage_error(&error))
     }
 
     pub(super) fn storage_error(&self, error: &(dyn std::error::Error + 'static)) -> ScrubError {

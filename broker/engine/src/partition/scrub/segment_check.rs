@@ -11,10 +11,11 @@ use super::pass::ScrubError;
 use super::report::{FindingState, ScrubFinding};
 use super::scrubber::{ReplicaScrubber, report_rewritten};
 use super::segment_repair::RepairGoal;
+use crate::runtime::DiskWork;
 use crate::runtime::format_error_chain;
 
 /// The bytes that are verified at a time.
-const STEP_BYTES: u64 = 8 << 20;
+const STEP_BYTES: u64 = 2 << 20;
 /// The least that a step counts toward the rate limit, for opening the files and calling another replica.
 const MIN_STEP_COST_BYTES: u64 = 128 << 10;
 /// Begins the reason of a finding for an intact segment whose records other replicas do not share.
@@ -49,9 +50,12 @@ impl ReplicaScrubber<'_> {
         let Some(mut verifier) = self.reader.verifier(base) else { return Ok(None) };
         loop {
             let remaining = verifier.remaining_bytes();
-            self.pass.throttle(remaining.clamp(MIN_STEP_COST_BYTES, STEP_BYTES)).await?;
+            self.pass
+                .pace(&self.shared.env.disk_scheduler, remaining.clamp(MIN_STEP_COST_BYTES, STEP_BYTES))
+                .await?;
             let step;
-            (step, verifier) = self.shared.env.io.run(move || (verifier.step(STEP_BYTES), verifier)).await;
+            let job = move || (verifier.step(STEP_BYTES), verifier);
+            (step, verifier) = self.shared.env.disk_scheduler.run(DiskWork::Scrub, job).await;
             let damage = step.map_err(|error| self.storage_error(&error))?;
             on_progress(remaining - if damage.is_some() { 0 } else { verifier.remaining_bytes() });
             if damage.is_some() || verifier.remaining_bytes() == 0 || !verifier.is_in_log() {

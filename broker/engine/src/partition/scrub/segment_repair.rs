@@ -19,6 +19,7 @@ use super::report::{FindingState, OffsetSpan, ScrubFinding};
 use super::scrubber::{ReplicaScrubber, relative_path};
 use crate::partition::storage::flush::{FlushScope, flush_replicas};
 use crate::partition::storage::segment_quarantine::quarantine_original;
+use crate::runtime::DiskWork;
 
 /// Part of the reason of a finding whose offsets are intact only in a file that may be outdated.
 pub(super) const UNCONFIRMED_REASON: &str =
@@ -216,7 +217,7 @@ impl ReplicaScrubber<'_> {
                         ranges.has_local_batches |= !batches.is_empty();
                     } else {
                         let bytes = batches.iter().map(|batch| batch.len() as u64).sum();
-                        self.pass.wait(self.shared.copy_resources.throttle.acquire(bytes)).await?;
+                        self.pass.wait(self.shared.wait_for_copy_limit(DiskWork::ReplicaCopy, bytes)).await?;
                         ranges.copied_bytes += bytes;
                         OffsetSpan::push(&mut ranges.copied, from..end);
                     }

@@ -26,7 +26,7 @@ use crate::metadata::topic::cleanup_policy::{AutomaticCompactionTiming, CleanupP
 use crate::partition::apply::command::Command;
 use crate::partition::manager_context::PartitionManagerContext;
 use crate::partition::replica::Replica;
-use crate::partition::replication::segment_copy_throttle::SegmentCopyThrottle;
+use crate::runtime::DiskWork;
 use crate::runtime::format_error_chain;
 
 /// Maximum wait for a notification before checking for work. Also the backoff after a failed round.
@@ -204,7 +204,6 @@ fn first_matching_offset(range: std::ops::Range<Offset>, predicate: impl Fn(Offs
 
 /// Runs the requested compaction rounds, one partition at a time, until `stop` is cancelled.
 pub(crate) async fn run(shared: Arc<PartitionManagerContext>, stop: CancellationToken) {
-    let throttle = SegmentCopyThrottle::new(shared.replica.copy_bytes_per_second);
     loop {
         tokio::select! {
             biased;
@@ -221,9 +220,8 @@ pub(crate) async fn run(shared: Arc<PartitionManagerContext>, stop: Cancellation
                 continue;
             }
             let started = Instant::now();
-            let result = run_round(&shared, &replica, &throttle, &stop)
-                .await
-                .map_err(|error| format_error_chain(&error));
+            let result =
+                run_round(&shared, &replica, &stop).await.map_err(|error| format_error_chain(&error));
             shared.tasks.failures().record_slow(
                 "compaction",
                 replica.group(),
@@ -274,7 +272,6 @@ fn start_round(replica: &Replica) -> Result<StartedRound, LogError> {
 async fn run_round(
     shared: &PartitionManagerContext,
     replica: &Arc<Replica>,
-    throttle: &SegmentCopyThrottle,
     stop: &CancellationToken,
 ) -> Result<(), LogError> {
     let log = &replica.core().log;
@@ -299,8 +296,8 @@ async fn run_round(
         }
         let (resumed, step) = shared
             .env
-            .io
-            .run(move || {
+            .disk_scheduler
+            .run(DiskWork::Compaction, move || {
                 let step = round.step();
                 (round, step)
             })
@@ -309,7 +306,7 @@ async fn run_round(
         match step {
             Ok(CompactionStepOutcome::More { bytes }) => {
                 drop(files);
-                throttle.acquire(u64::try_from(bytes).unwrap_or(u64::MAX)).await;
+                shared.wait_for_copy_limit(DiskWork::Compaction, bytes as u64).await;
             }
             Ok(CompactionStepOutcome::Done { removed, retained: left, freed }) => {
                 let mut inner = log.lock();

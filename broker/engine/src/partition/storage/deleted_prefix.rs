@@ -13,7 +13,7 @@ use wire::ids::{Offset, RaftGroupId};
 use crate::metadata::feature_level;
 use crate::partition::manager_context::PartitionManagerContext;
 use crate::partition::replica::Replica;
-use crate::partition::replication::segment_copy_throttle::SegmentCopyThrottle;
+use crate::runtime::DiskWork;
 use crate::runtime::format_error_chain;
 
 /// This also limits how often a log whose start advances all the time is rewritten.
@@ -33,7 +33,6 @@ pub(super) struct DeletedPrefix {
 
 /// Runs until `stop` is cancelled.
 pub(crate) async fn run(shared: Arc<PartitionManagerContext>, stop: CancellationToken) {
-    let throttle = SegmentCopyThrottle::new(shared.replica.copy_bytes_per_second);
     // The log start offsets at which no rewrite was due.
     let mut checked: BTreeMap<RaftGroupId, Offset> = BTreeMap::new();
     while stop.run_until_cancelled(sleep(CHECK_INTERVAL)).await.is_some() {
@@ -53,7 +52,7 @@ pub(crate) async fn run(shared: Arc<PartitionManagerContext>, stop: Cancellation
         for prefix in due {
             // The next check tries again after a compaction or a repair.
             let Ok(_rewrite) = prefix.replica.core().log.rewrite.try_lock() else { continue };
-            drop(prefix.remove(&shared, &throttle, &stop).await);
+            drop(prefix.remove(&shared, &stop).await);
         }
     }
 }
@@ -97,10 +96,9 @@ impl DeletedPrefix {
     pub(super) async fn remove(
         &self,
         shared: &PartitionManagerContext,
-        throttle: &SegmentCopyThrottle,
         stop: &CancellationToken,
     ) -> Result<(), String> {
-        let result = self.rewrite(shared, throttle, stop).await;
+        let result = self.rewrite(shared, stop).await;
         let task = "rewriting a segment without its deleted records";
         shared.tasks.failures().record_slow(task, self.replica.group(), CHECK_INTERVAL, &result);
         result
@@ -109,7 +107,6 @@ impl DeletedPrefix {
     async fn rewrite(
         &self,
         shared: &PartitionManagerContext,
-        throttle: &SegmentCopyThrottle,
         stop: &CancellationToken,
     ) -> Result<(), String> {
         let log = &self.replica.core().log;
@@ -128,7 +125,7 @@ impl DeletedPrefix {
                 return Ok(());
             }
             let task_log = log.clone();
-            let step = shared.env.io.run(move || {
+            let step = shared.env.disk_scheduler.run(DiskWork::Cleanup, move || {
                 let started = removal
                     .map_or_else(|| task_log.lock().log.start_prefix_removal(), |removal| Ok(Some(removal)));
                 let Some(mut removal) = started? else { return Ok(None) };
@@ -145,7 +142,7 @@ impl DeletedPrefix {
             if !reservation.consume(bytes) {
                 return Err("the disk has run out of space".to_owned());
             }
-            stop.run_until_cancelled(throttle.acquire(bytes)).await;
+            stop.run_until_cancelled(shared.wait_for_copy_limit(DiskWork::Cleanup, bytes)).await;
         }
     }
 

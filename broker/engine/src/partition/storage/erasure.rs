@@ -32,7 +32,6 @@ use super::{retention, wal_file_cleaner};
 use crate::metadata::feature_level;
 use crate::partition::manager_context::PartitionManagerContext;
 use crate::partition::replica::Replica;
-use crate::partition::replication::segment_copy_throttle::SegmentCopyThrottle;
 use crate::partition::scrub::peer_service;
 use crate::runtime::{TaskSubject, format_error_chain};
 
@@ -181,8 +180,7 @@ impl<'a> ErasurePass<'a> {
     }
 
     async fn remove_deleted_prefixes(&self) -> Result<(), String> {
-        let (throttle, mut result) =
-            (SegmentCopyThrottle::new(self.shared.replica.copy_bytes_per_second), Ok(()));
+        let mut result = Ok(());
         for replica in deleted_prefix::list_candidates(self.shared) {
             self.check_not_stopping()?;
             let name = replica.name();
@@ -193,7 +191,7 @@ impl<'a> ErasurePass<'a> {
                 let Some(prefix) = DeletedPrefix::measure(self.shared, replica.clone()).await? else {
                     return Ok(());
                 };
-                prefix.remove(self.shared, &throttle, self.stop).await
+                prefix.remove(self.shared, self.stop).await
             };
             result = result.and(removed.await.map_err(|error| format!("partition {name}: {error}")));
         }

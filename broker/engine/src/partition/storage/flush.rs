@@ -26,7 +26,7 @@ use wire::ids::{BrokerId, RaftGroupId};
 
 use super::disk_guard::DiskSpaceState;
 use super::manifest::ReplicaStateManifest;
-use super::page_cache_limiter::PageCacheLimiter;
+use super::page_cache_limiter::{PageCacheLimiter, evict};
 use super::state_file;
 use crate::config::StorageConfig;
 use crate::partition::apply::replica_log::{ReplicaLog, UnflushedBytesAndAge};
@@ -35,7 +35,7 @@ use crate::partition::replica::Replica;
 use crate::partition::replication::snapshot_install::checkpoint_mark;
 use crate::raft::ActiveGroups;
 use crate::raft::PeerLiveness;
-use crate::runtime::{TaskSubject, format_error_chain, worker_count};
+use crate::runtime::{DiskWork, TaskSubject, format_error_chain};
 
 /// Interval for starting write-back of dirty segments, so that an fsync later has little to do.
 const WRITE_BACK_INTERVAL: Duration = Duration::from_millis(250);
@@ -60,11 +60,10 @@ const STATE_SIZE_FACTOR: u64 = 4;
 /// `MAX_DELAY_FACTOR`. The factor is capped because a restart replays everything that was not flushed.
 const STATE_UNIT_BYTES: u64 = 64 << 10;
 const MAX_DELAY_FACTOR: u32 = 16;
-/// One replica per worker thread is flushed concurrently, and at least this many, which lets the filesystem
-/// journal combine several of them into one commit.
-const MIN_FLUSH_CONCURRENCY: usize = 8;
-/// Timeout for acquiring a replica's file lock.
-const FILE_LOCK_TIMEOUT: Duration = Duration::from_millis(100);
+/// The replicas that wait for their flush at a time. The disk scheduler decides how many of them it runs.
+const FLUSH_CONCURRENCY: usize = 64;
+/// Timeout for acquiring a replica's file lock. It exceeds one step of background work on a saturated disk.
+const FILE_LOCK_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long to wait for Raft to pick up the flushed state as its snapshot. After a timeout, the next flush
 /// purges the log.
 const PURGE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -257,20 +256,23 @@ async fn start_write_back(shared: &Arc<PartitionManagerContext>, recent: &mut Pa
     if shared.dirty.load(Ordering::Relaxed) < WRITEBACK_BYTES_MIN {
         return;
     }
-    for replica in shared.replicas.all_by_group() {
-        let log = &replica.core().log;
-        let reader = log.reader();
-        if !reader.needs_writeback() {
-            continue;
-        }
-        match shared.env.io.run(move || reader.start_writeback()).await {
-            Ok(range) => range.into_iter().for_each(|range| recent.push(range)),
-            Err(error) => {
-                tracing::debug!(raft_group = %replica.group(), error = %error, "failed to start flushing segment data to disk");
-            }
-        }
+    let mut replicas = shared.replicas.all_by_group();
+    replicas.retain(|replica| replica.core().log.reader().needs_writeback());
+    let write_back = |replica: Arc<Replica>| async move {
+        let reader = replica.core().log.reader();
+        let result = shared.env.disk_scheduler.run(DiskWork::Flush, move || reader.start_writeback()).await;
+        result.inspect_err(|error| {
+            tracing::debug!(raft_group = %replica.group(), %error, "failed to start flushing segment data to disk");
+        })
+    };
+    let mut ranges = stream::iter(replicas).map(write_back).buffered(FLUSH_CONCURRENCY);
+    while let Some(range) = ranges.next().await {
+        range.into_iter().flatten().for_each(|range| recent.push(range));
     }
-    recent.evict_excess(&shared.env.io).await;
+    let excess = recent.take_excess();
+    if !excess.is_empty() {
+        shared.env.io.run(move || evict(excess)).await;
+    }
 }
 
 /// Returns the replicas with unflushed data. They stay active until a later call finds them flushed.
@@ -328,11 +330,10 @@ pub(crate) async fn flush_replicas(
 ) -> Result<(), String> {
     let under_pressure = scope == FlushScope::Everything;
     shared.dirty.store(0, Ordering::Relaxed);
-    let concurrency = worker_count().max(MIN_FLUSH_CONCURRENCY);
     let mut flushed = Vec::new();
     let mut flushes = stream::iter(select_replicas(shared, replicas, scope))
         .map(|replica| flush_replica(shared, replica))
-        .buffered(concurrency);
+        .buffer_unordered(FLUSH_CONCURRENCY);
     while let Some(result) = flushes.next().await {
         flushed.extend(result.map_err(|error| format!("flush failed: {}", format_error_chain(&error)))?);
     }
@@ -360,11 +361,12 @@ pub(crate) async fn flush_replicas(
         other => other.map_err(|error| format!("checkpoint failed: {}", format_error_chain(&error)))?,
     };
     *locked(&shared.last_flush) = Some(Instant::now());
-    let finished = stream::iter(flushed).map(|flushed| finish_flush(shared, flushed)).buffered(concurrency);
+    let finished =
+        stream::iter(flushed).map(|flushed| finish_flush(shared, flushed)).buffered(FLUSH_CONCURRENCY);
     let checkpointed: Vec<Arc<Replica>> = finished.collect().await;
     let purged = if under_pressure { shared.replicas.all_by_group() } else { checkpointed };
     stream::iter(purged)
-        .for_each_concurrent(concurrency, |replica| purge_raft_log(shared, replica, under_pressure))
+        .for_each_concurrent(FLUSH_CONCURRENCY, |replica| purge_raft_log(shared, replica, under_pressure))
         .await;
     Ok(())
 }
@@ -389,7 +391,7 @@ async fn flush_replica(
         return Ok(None);
     }
     let _pending = shared.disk_guard.health().begin_flush();
-    let result = shared.env.io.run(move || sync_and_write_state(&log)).await;
+    let result = shared.env.disk_scheduler.run(DiskWork::Flush, move || sync_and_write_state(&log)).await;
     shared.tasks.failures().record_slow(
         "flushing",
         replica.group(),

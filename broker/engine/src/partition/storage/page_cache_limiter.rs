@@ -10,13 +10,12 @@
 
 use std::collections::VecDeque;
 
-use disk::BlockingIoRunner;
-use partition_log::WritebackRange;
+use partition_log::CachedRange;
 
-/// Limits page cache usage. Holds segment ranges in the order in which their write-back started.
+/// Limits page cache usage. Holds segment ranges in the order in which they were written or read.
 #[derive(Debug)]
 pub(crate) struct PageCacheLimiter {
-    ranges: VecDeque<WritebackRange>,
+    ranges: VecDeque<CachedRange>,
     bytes: u64,
     max_bytes: u64,
 }
@@ -26,25 +25,13 @@ impl PageCacheLimiter {
         Self { ranges: VecDeque::new(), bytes: 0, max_bytes }
     }
 
-    pub(crate) fn push(&mut self, range: WritebackRange) {
+    pub(crate) fn push(&mut self, range: CachedRange) {
         self.bytes += range.bytes();
         self.ranges.push_back(range);
     }
 
-    /// Evicts the oldest ranges above the limit from the page cache. Their write-back has normally finished;
-    /// pages that are still dirty stay cached.
-    pub(crate) async fn evict_excess(&mut self, io: &BlockingIoRunner) {
-        let excess = self.take_excess();
-        if excess.is_empty() {
-            return;
-        }
-        let released = io.run(move || excess.into_iter().try_for_each(WritebackRange::release)).await;
-        if let Err(error) = released {
-            tracing::debug!(error = %error, "failed to evict segment pages from the page cache");
-        }
-    }
-
-    fn take_excess(&mut self) -> Vec<WritebackRange> {
+    /// Removes the oldest ranges above the limit, which the caller should [`evict`].
+    pub(crate) fn take_excess(&mut self) -> Vec<CachedRange> {
         let mut excess = Vec::new();
         while self.bytes > self.max_bytes
             && let Some(oldest) = self.ranges.pop_front()
@@ -54,6 +41,13 @@ impl PageCacheLimiter {
         }
         assert_eq!(self.ranges.is_empty(), self.bytes == 0, "byte count must match the tracked ranges");
         excess
+    }
+}
+
+/// Evicts ranges from the page cache, except for their dirty pages. Blocks.
+pub(crate) fn evict(ranges: Vec<CachedRange>) {
+    if let Err(error) = ranges.into_iter().try_for_each(CachedRange::release) {
+        tracing::debug!(%error, "failed to evict segment pages from the page cache");
     }
 }
 
@@ -88,6 +82,6 @@ mod tests {
         assert!(limiter.take_excess().is_empty());
         // If the log is gone, there is nothing to release.
         drop(log);
-        limiter.ranges.drain(..).try_for_each(WritebackRange::release).unwrap();
+        limiter.ranges.drain(..).try_for_each(CachedRange::release).unwrap();
     }
 }

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use partition_log::{LogError, PartitionName, SegmentInfo, SegmentRebuild};
 use raft_store::data_dir_layout::{group_dir, quarantine_dir};
+use wire::ids::Offset;
 
 use super::manifest::ReplicaStateManifest;
 use crate::partition::apply::replica_log::ReplicaLog;
@@ -33,14 +34,14 @@ pub(crate) fn quarantine_before_snapshot(
     snapshot: &ReplicaStateManifest,
 ) -> Result<(), LogError> {
     let (reader, offered) = (log.reader(), &snapshot.state.segments);
-    let start = offered
-        .first()
-        .map_or(snapshot.state.next_offset, |first| first.base)
-        .max(snapshot.compaction.target.end);
+    let compacted_end = snapshot.compaction.target.end;
+    let start = offered.first().map_or(snapshot.state.next_offset, |first| first.base).max(compacted_end);
     let local = std::iter::successors(reader.segment_from(start), |last| {
         reader.segment_from(last.next).filter(|next| next.base > last.base)
     });
-    for segment in local.filter(|segment| segment.base >= start && may_lose_records(segment, offered)) {
+    for segment in
+        local.filter(|segment| segment.base >= start && may_lose_records(segment, offered, compacted_end))
+    {
         if let Some(rebuild) = reader.rebuild_segment(segment.base)
             && let Some(entry) = quarantine_original(log, &rebuild)?
         {
@@ -51,9 +52,41 @@ pub(crate) fn quarantine_before_snapshot(
 }
 
 /// Returns true if the offered segments with the same offsets differ, and are smaller or were rewritten.
-fn may_lose_records(local: &SegmentInfo, offered: &[SegmentInfo]) -> bool {
+///
+/// Each replica rolls its segment when it begins to compact, so the leader's last compacted one can reach further.
+fn may_lose_records(local: &SegmentInfo, offered: &[SegmentInfo], compacted_end: Offset) -> bool {
     let first = offered.partition_point(|other| other.next <= local.base);
     let overlapping = || offered[first..].iter().take_while(|other| other.base < local.next);
     overlapping().map(|other| other.len).sum::<u64>() < local.len
-        || overlapping().any(|other| other.generation > 0 && other.crc != local.crc)
+        || overlapping()
+            .any(|other| other.generation > 0 && other.base >= compacted_end && other.crc != local.crc)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn segment(base: u64, next: u64, generation: u32) -> SegmentInfo {
+        SegmentInfo {
+            base: Offset(base),
+            next: Offset(next),
+            len: next - base,
+            max_timestamp: 0,
+            crc: generation,
+            index_entries: 0,
+            index_crc: 0,
+            time_index_crc: 0,
+            append_times: None,
+            generation,
+        }
+    }
+
+    #[test]
+    fn compaction_that_the_leader_began_later_loses_no_records_but_another_rewrite_may() {
+        let is_at_risk = |generation| {
+            let offered = [segment(0, 120, 1), segment(120, 300, generation)];
+            may_lose_records(&segment(110, 200, 0), &offered, Offset(100))
+        };
+        assert_eq!([0, 2].map(is_at_risk), [false, true]);
+    }
 }

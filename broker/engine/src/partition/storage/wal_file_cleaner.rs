@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 use super::disk_guard::DiskSpaceState;
 use crate::partition::manager_context::PartitionManagerContext;
 use crate::partition::replica::Replica;
-use crate::partition::replication::segment_copy_throttle::SegmentCopyThrottle;
+use crate::runtime::DiskWork;
 use crate::runtime::{TaskSubject, format_error_chain};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -37,7 +37,6 @@ const FILE_LOCK_TIMEOUT: Duration = Duration::from_secs(1);
 struct WalFileCleaner {
     shared: Arc<PartitionManagerContext>,
     stop: CancellationToken,
-    throttle: SegmentCopyThrottle,
     released_below: u64,
     /// The files that were released or have lost a link since they last got holes.
     changed: BTreeSet<u64>,
@@ -60,7 +59,6 @@ pub(crate) async fn run(shared: Arc<PartitionManagerContext>, stop: Cancellation
     }
     let released_below = shared.wal.oldest_existing_file();
     let mut cleaner = WalFileCleaner {
-        throttle: SegmentCopyThrottle::new(shared.replica.copy_bytes_per_second),
         shared,
         stop: stop.clone(),
         released_below,
@@ -183,16 +181,14 @@ impl WalFileCleaner {
         }
         for references in linked {
             let disk = shared.env.disk.clone();
-            self.wait_for_throttle(
-                shared.env.io.run(move || references.read_ahead(&*disk, min_extent_bytes)).await,
-            )
-            .await;
+            let read = move || references.read_ahead(&*disk, min_extent_bytes);
+            self.wait_for_limit(shared.env.disk_scheduler.run(DiskWork::Cleanup, read).await).await;
         }
         let (_no_collection, files) = (shared.erasure.extent_copy.lock().await, Arc::new(files));
         for replica in shared.replicas.all_by_group() {
             if bytes_by_log.contains_key(&replica.core().log.env.identity.dir) {
                 while let bytes @ 1.. = self.copy_extents(&replica, files.clone(), min_extent_bytes).await? {
-                    self.wait_for_throttle(bytes).await;
+                    self.wait_for_limit(bytes).await;
                 }
             }
         }
@@ -212,7 +208,8 @@ impl WalFileCleaner {
             return Ok(0);
         }
         let reader = log.reader();
-        shared.env.io.run(move || reader.copy_from_wal(&files, min_extent_bytes)).await.map_err(|error| {
+        let copy = move || reader.copy_from_wal(&files, min_extent_bytes);
+        shared.env.disk_scheduler.run(DiskWork::Cleanup, copy).await.map_err(|error| {
             let reason = format!("failed to copy records out of a WAL file: {}", format_error_chain(&error));
             if !error.is_resource_exhausted() {
                 shared.env.fatal.stop(reason.clone());
@@ -221,8 +218,8 @@ impl WalFileCleaner {
         })
     }
 
-    async fn wait_for_throttle(&self, bytes: u64) {
-        self.stop.run_until_cancelled(self.throttle.acquire(bytes)).await;
+    async fn wait_for_limit(&self, bytes: u64) {
+        self.stop.run_until_cancelled(self.shared.wait_for_copy_limit(DiskWork::Cleanup, bytes)).await;
     }
 }
 
@@ -269,7 +266,8 @@ pub(super) async fn punch_holes(
         return Err(reason);
     }
     let disk = shared.env.disk.clone();
-    let result = shared.env.io.run(move || references.punch_holes(&*disk, scope)).await;
+    let result =
+        shared.env.disk_scheduler.run(DiskWork::Cleanup, move || references.punch_holes(&*disk, scope)).await;
     result
         .inspect_err(|error| shared.env.fatal.stop_on_failed_sync(error))
         .map_err(|error| format_error_chain(&error))

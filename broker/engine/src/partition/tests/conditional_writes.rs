@@ -6,13 +6,12 @@ use std::pin::pin;
 use bytes::Bytes;
 use futures::future::join_all;
 use futures::poll;
-use tokio::sync::Semaphore;
 use tokio::task::{unconstrained, yield_now};
 use wire::record::{BatchHeader, Compression, RecordBatchBuilder};
 
 use super::*;
 use crate::partition::produce::proposer::Proposer;
-use crate::partition::produce::request_queue::ProduceQueue;
+use crate::partition::produce::request_queue::{BrokerProduceBudget, ProduceQueue};
 use crate::partition::{KeyCondition, KeyWrite, Replica};
 
 pub(super) fn key_write(key: &'static str, condition: Option<KeyCondition>) -> PartitionProduceRequest {
@@ -41,7 +40,7 @@ async fn conditional_write_follows_only_conditional_writes_of_other_keys() {
         [("e", None, true, Ok(4)), ("f", absent, false, Ok(5)), ("f", absent, false, failed)],
     ] {
         let (queue, receiver) =
-            ProduceQueue::new(Arc::new(Semaphore::new(1 << 20)), broker.wal_budget.clone());
+            ProduceQueue::new(BrokerProduceBudget::new(1 << 20), broker.wal_budget.clone());
         let replica = Replica::new(core.clone(), queue);
         replica.confirm_log_end(test_deadline()).await.unwrap();
         let mut proposer = pin!(unconstrained(Proposer::new(core.clone(), receiver).run(core.stop.clone())));

@@ -127,6 +127,7 @@ pub(super) async fn start_with_store(
     let env = Env {
         disk: spec.disk.clone(),
         io: crate::runtime::disk_io(),
+        disk_scheduler: crate::runtime::DiskScheduler::new(crate::runtime::disk_io()),
         net: spec.net.clone(),
         clock: Clock::system(),
         random: Random::from_os().unwrap(),

@@ -331,7 +331,7 @@ async fn corrupt_bytes_of_an_extended_segment_are_repaired_once_they_are_read() 
 async fn records_that_arrive_during_a_copy_are_exempt_from_its_rate_limit() {
     let mut cluster = ClusterWithLaggingBroker::new(Offset(0)).await;
     // At this rate, the records below would take longer than any test waits.
-    cluster.specs[cluster.lagging].replication.copy_bytes_per_second = 64 << 10;
+    cluster.specs[cluster.lagging].replication.copy_bytes_per_second = Some(64 << 10);
     let (is_copying, pause) = (Arc::new(AtomicBool::new(false)), Arc::new(tokio::sync::Mutex::new(())));
     let (paused, copying) = (pause.clone().lock_owned().await, is_copying.clone());
     cluster.disks[cluster.lagging].set_hook(move |op| {

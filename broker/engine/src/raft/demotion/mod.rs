@@ -6,7 +6,7 @@
 //!
 //! The comparison runs twice per second, for the wait for the CPU, a WAL write with its fsync, and the median
 //! round trip or the wait for a missing reply. Each limit grows with the square of the broker's load relative
-//! to the peer's. The load is the bytes written to the WAL for the disk, and the CPU time otherwise. An
+//! to the peer's. The load is the bytes read and written for the disk, and the CPU time otherwise. An
 //! intermittent fault counts if it is active for more than a ninth of the time.
 
 pub(crate) mod monitor;

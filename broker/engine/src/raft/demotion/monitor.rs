@@ -12,6 +12,7 @@ use super::policy::DemotionPolicy;
 use super::report::{MeasuredResource, PerformanceReport, SlownessEvidence, to_micros};
 use super::table::{LocalPerformance, MAX_ROUND_TRIP};
 use crate::raft::peer::state::SharedPeerContext;
+use crate::runtime::DiskWork;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
 /// The timers whose delay shows how long tasks wait for the CPU. With equal lengths, they could all fall into the
@@ -31,7 +32,9 @@ struct PerformanceSample {
     /// The median round trip, including the distance to other racks.
     round_trip: Duration,
     cpu_time: Duration,
-    wal_bytes: u64,
+    /// The bytes that all users have read from the disk or written to it.
+    disk_bytes: u64,
+    had_wal_backlog: bool,
 }
 
 /// Measures and evaluates the local broker. It takes no lock that is held during I/O.
@@ -85,7 +88,8 @@ impl PerformanceMonitor {
             round_trips.push(peer.round_trip());
             link_delays.push(peer.round_trip().max(peer.reply_delay()).saturating_sub(distance));
         }
-        let disk_latency = self.wal.sample_write_latency();
+        let writes = self.wal.sample_write_latency();
+        let (disk_latency, scheduler) = (writes.map(|writes| writes.latency), self.wal.disk_scheduler());
         self.last_disk_latency_us = disk_latency.map_or(self.last_disk_latency_us, to_micros);
         self.samples.push_front(PerformanceSample {
             at: Instant::now(),
@@ -93,7 +97,8 @@ impl PerformanceMonitor {
                 .map(to_micros),
             round_trip: lower_median(round_trips),
             cpu_time: self.peers.env.clock.cpu_time(),
-            wal_bytes: self.wal.metrics().written_bytes.get(),
+            disk_bytes: DiskWork::ALL.into_iter().map(|work| scheduler.usage(work).bytes).sum(),
+            had_wal_backlog: writes.is_some_and(|writes| writes.had_backlog),
         });
         self.samples.truncate(LOAD_SAMPLES);
     }
@@ -106,7 +111,10 @@ impl PerformanceMonitor {
         let successors = members.iter().filter(|broker| !self.peers.is_demoted_or_worse(**broker));
         let reports: Vec<_> =
             successors.filter_map(|broker| self.peers.performance.peer(*broker).report).collect();
-        let evaluated = PerformanceReport { latencies_us: self.samples[1].latencies_us, ..report };
+        let mut evaluated = PerformanceReport { latencies_us: self.samples[1].latencies_us, ..report };
+        if self.samples[1].had_wal_backlog {
+            evaluated.discount_saturation(&reports);
+        }
         let evidence =
             evaluated.find_slowness(&reports, brokers).filter(|_| self.peers.config.demotes_when_slow);
         tracing::trace!(?evaluated, ?reports, "compared this broker with its peers");
@@ -155,7 +163,7 @@ impl PerformanceMonitor {
         PerformanceReport {
             latencies_us: MeasuredResource::ALL.map(highest),
             cpu_permille: per_ms(newest.cpu_time.saturating_sub(oldest.cpu_time).as_micros()),
-            wal_kib_per_second: per_ms(u128::from(newest.wal_bytes - oldest.wal_bytes) * 1_000 / 1_024),
+            disk_kib_per_second: per_ms(u128::from(newest.disk_bytes - oldest.disk_bytes) * 1_000 / 1_024),
             ..PerformanceReport::default()
         }
     }

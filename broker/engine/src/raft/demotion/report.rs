@@ -13,9 +13,11 @@ const SLOWNESS_FACTOR: f64 = 3.0;
 /// Differences of latency below these margins are not worth a leader change. Links also queue behind appends.
 const LOCAL_MARGIN_US: f64 = 20_000.0;
 const LINK_MARGIN_US: f64 = 50_000.0;
+/// The most that a write of the WAL waits for the requests that the disk scheduler allows on a saturated volume.
+const SATURATION_DELAY_US: u32 = 150_000;
 /// These loads slow down no machine. They are added to both sides of a ratio, so that idle brokers count as equal.
 const IDLE_CPU_PERMILLE: f64 = 100.0;
-const IDLE_WAL_KIB_PER_SECOND: f64 = 4_096.0;
+const IDLE_DISK_KIB_PER_SECOND: f64 = 4_096.0;
 
 /// A resource that can make a broker slow.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -39,12 +41,13 @@ pub(crate) struct PerformanceReport {
     pub(super) latencies_us: [u32; 3],
     /// The CPU time that the process uses, in thousandths of a core.
     pub(super) cpu_permille: u32,
-    pub(super) wal_kib_per_second: u32,
+    /// The reads and writes of the disk. Brokers below feature level 17 report only those of the WAL.
+    pub(super) disk_kib_per_second: u32,
 }
 
 impl Default for PerformanceReport {
     fn default() -> Self {
-        Self { leadership_percent: 100, latencies_us: [0; 3], cpu_permille: 0, wal_kib_per_second: 0 }
+        Self { leadership_percent: 100, latencies_us: [0; 3], cpu_permille: 0, disk_kib_per_second: 0 }
     }
 }
 
@@ -61,7 +64,7 @@ impl PerformanceReport {
     pub(crate) fn encode(&self) -> Bytes {
         let [cpu, disk, network] = self.latencies_us;
         let values =
-            [self.leadership_percent, cpu, disk, network, self.cpu_permille, self.wal_kib_per_second];
+            [self.leadership_percent, cpu, disk, network, self.cpu_permille, self.disk_kib_per_second];
         values.into_iter().flat_map(u32::to_le_bytes).collect()
     }
 
@@ -72,8 +75,18 @@ impl PerformanceReport {
             leadership_percent: next()?,
             latencies_us: [next()?, next()?, next()?],
             cpu_permille: next()?,
-            wal_kib_per_second: next()?,
+            disk_kib_per_second: next()?,
         })
+    }
+
+    /// Removes the queueing delay from the latency of a disk that has a backlog, but moves about as much data as those of
+    /// its peers. It is at its limit, and not faulty. Of several equal volumes, one always gets there first.
+    pub(super) fn discount_saturation(&mut self, peers: &[Self]) {
+        let own = u64::from(self.disk_kib_per_second);
+        if peers.iter().any(|peer| own >= u64::from(peer.disk_kib_per_second) * 3 / 4) {
+            let latency = &mut self.latencies_us[MeasuredResource::Disk as usize];
+            *latency = latency.saturating_sub(SATURATION_DELAY_US);
+        }
     }
 
     /// Returns the evidence if a majority of all `brokers` is among `peers` and is much faster than this broker.
@@ -101,7 +114,7 @@ impl PerformanceReport {
 
     fn is_slower_than(&self, peer: &Self, resource: MeasuredResource) -> bool {
         let load = |report: &Self| match resource {
-            MeasuredResource::Disk => f64::from(report.wal_kib_per_second) + IDLE_WAL_KIB_PER_SECOND,
+            MeasuredResource::Disk => f64::from(report.disk_kib_per_second) + IDLE_DISK_KIB_PER_SECOND,
             MeasuredResource::Cpu | MeasuredResource::Network => {
                 f64::from(report.cpu_permille) + IDLE_CPU_PERMILLE
             }
@@ -140,7 +153,7 @@ mod tests {
     fn disk(latency_ms: u32, mib_per_second: u32) -> PerformanceReport {
         PerformanceReport {
             latencies_us: [0, latency_ms * 1_000, 0],
-            wal_kib_per_second: mib_per_second << 10,
+            disk_kib_per_second: mib_per_second << 10,
             ..PerformanceReport::default()
         }
     }
@@ -181,12 +194,22 @@ mod tests {
     }
 
     #[test]
+    fn volume_with_a_backlog_is_slow_only_if_it_delivers_less_or_takes_very_long() {
+        let peers = [disk(5, 120); 2];
+        let is_slow = |mut report: PerformanceReport| {
+            report.discount_saturation(&peers);
+            report.find_slowness(&peers, 3).is_some()
+        };
+        assert_eq!([disk(120, 118), disk(120, 40), disk(300, 118)].map(is_slow), [false, true, true]);
+    }
+
+    #[test]
     fn encoding_matches_golden_bytes() {
         let report = PerformanceReport {
             leadership_percent: 1,
             latencies_us: [2, 3, 4],
             cpu_permille: 5,
-            wal_kib_per_second: 0x106,
+            disk_kib_per_second: 0x106,
         };
         assert_eq!(
             report.encode()[..],

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use disk::locked;
+use disk_scheduler::DiskCapacity;
 use tokio::time::Instant;
 use wire::ids::BrokerId;
 
@@ -58,6 +59,13 @@ impl PeerPerformance {
     /// Returns how long the peer takes to store a message and respond. Outliers are capped.
     pub(crate) fn response_time(&self) -> Duration {
         self.round_trip().min(2 * MAX_ROUND_TRIP) + self.report.unwrap_or_default().capped_disk_latency()
+    }
+
+    /// Returns true if the peer's disk moves at least half as many bytes as one of this capacity.
+    pub(crate) fn delivers_half_of(&self, capacity: DiskCapacity) -> bool {
+        self.report.is_some_and(|report| {
+            f64::from(report.disk_kib_per_second) * 1_024.0 >= capacity.bytes_per_second / 2.0
+        })
     }
 
     pub(crate) fn leadership_percent(&self) -> u32 {

@@ -15,6 +15,7 @@ use wire::ids::BrokerId;
 use super::handshake::{Hello, LocalIdentity};
 use super::state::{PeerAddressAndDirectoryId, PeerHeartbeatConfig, SharedPeerContext};
 use crate::raft::running_group::{GroupElectionView, RunningGroupTable};
+use crate::raft::transport::follower_pacing::FollowerPacing;
 use crate::raft::transport::frame::{HEADER_LEN, MAX_FRAME_BYTES};
 use crate::raft::transport::outbound_link::{LinkTarget, OutboundPeerLink};
 use crate::runtime::Env;
@@ -48,6 +49,7 @@ pub(crate) struct PeerTransportState {
     pub(crate) state: Arc<SharedPeerContext>,
     pub(crate) groups: RunningGroupTable,
     pub(crate) reserve_wal: ReserveWalSpaceFn,
+    pub(crate) follower_pacing: FollowerPacing,
     services: Mutex<BTreeMap<u8, Arc<dyn PeerService>>>,
     links: Mutex<LinkTable>,
     /// Groups whose leader is known to be lost even if its broker is alive, with that leader's term. See the
@@ -87,6 +89,7 @@ impl PeerTransportState {
             state: Arc::new(SharedPeerContext::new(env, identity, config)),
             groups: RunningGroupTable::default(),
             reserve_wal,
+            follower_pacing: FollowerPacing::default(),
             services: Mutex::default(),
             links: Mutex::default(),
             lost_leaders: Mutex::default(),

@@ -29,6 +29,7 @@ use crate::raft::peer::disk_status::DiskStatus;
 use crate::raft::service::report::{LINK_REPORTS_LEVEL, LinkReport};
 use crate::raft::service::state::{ServiceSignals, ServiceState};
 use crate::raft::service::table::ServiceTable;
+use crate::raft::transport::follower_pacing::FOLLOWER_PACING_LEVEL;
 use crate::runtime::{Env, TaskScope};
 use rejected_peers::RejectedPeers;
 
@@ -218,6 +219,19 @@ impl SharedPeerContext {
         if self.supports_link_reports() && !mutant::is_active(mutant::Mutant::OneWayLinkIgnored) {
             self.failure_detector.enable_one_way_detection();
         }
+    }
+
+    /// Returns true if this broker's responses to appends should say that its WAL has a backlog.
+    pub(crate) fn reports_wal_backlog(&self) -> bool {
+        self.feature_level.load(Ordering::Relaxed) >= FOLLOWER_PACING_LEVEL
+            && self.wal_witness.local_wal().is_some_and(Wal::is_saturated)
+    }
+
+    /// Returns true if the backlog of a follower's WAL means that its volume is at its limit, and not that it is faulty.
+    pub(crate) fn is_worth_waiting_for(&self, follower: BrokerId) -> bool {
+        let capacity = self.wal_witness.local_wal().map(|wal| wal.disk_scheduler().capacity());
+        !self.is_demoted_or_worse(follower)
+            && capacity.is_some_and(|capacity| self.performance.peer(follower).delivers_half_of(capacity))
     }
 
     pub(crate) fn supports_link_reports(&self) -> bool {

@@ -1,7 +1,9 @@
 //! The broker-to-broker transport: one link per direction for each pair of brokers, shared by all Raft
 //! groups.
 
+mod append_dispatcher;
 pub(crate) mod connection;
+pub(crate) mod follower_pacing;
 pub(crate) mod frame;
 mod frame_batch;
 pub(crate) mod inbound_session;

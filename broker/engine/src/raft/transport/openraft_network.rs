@@ -21,8 +21,8 @@ use openraft::raft::{
     TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::storage::Snapshot;
-use raft_store::{CommittedLeaderId, LogId, Membership, ReplicaHostBroker, Vote};
-use tokio::sync::oneshot;
+use raft_store::{CommittedLeaderId, LIGHT_WRITER_BYTES, LogId, Membership, ReplicaHostBroker, Vote};
+use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio_util::sync::PollSemaphore;
 use wire::ids::{BrokerId, RaftGroupId};
 
@@ -30,14 +30,14 @@ use super::super::error::PeerRpcError;
 use super::super::openraft_config::{RaftTimingProfile, TypeConfig};
 use super::super::snapshot_transfer::SnapshotExchange;
 use super::super::type_erased_value::TypeErasedValue;
+use super::append_dispatcher::WRONG_REPLICA_PREFIX;
 use super::connection::TrafficClass;
 use super::frame::{Frame, FrameKind, PRE_VOTE, RAFT_HEARTBEAT};
-use super::inbound_session::WRONG_REPLICA_PREFIX;
 use super::outbound_link::{OutboundPeerLink, window_units};
 use super::outbound_queue::PeerCallResult;
 use super::raft_message_codec::{
-    AppendRejection, AppendRequestBody, SnapshotOffer, TransferLeaderRequestBody, VoteRequestBody,
-    VoteResponseBody, decode_append_reply, decode_vote,
+    ACCEPTED_WITH_BACKLOG, AppendRejection, AppendRequestBody, SnapshotOffer, TransferLeaderRequestBody,
+    VoteRequestBody, VoteResponseBody, decode_append_reply, decode_vote,
 };
 use crate::raft::peer::peer_registry::{ElectionTrigger, PeerTransportState};
 
@@ -370,7 +370,7 @@ struct InFlightAppend {
     prev_log_id: Option<LogId>,
     last_log_id: Option<LogId>,
     bytes: usize,
-    _permit: Option<tokio::sync::OwnedSemaphorePermit>,
+    _permit: Option<OwnedSemaphorePermit>,
 }
 
 /// An append that is waiting for space in the group's and the link's windows.
@@ -411,6 +411,21 @@ impl<S> AppendPipeline<'_, S>
 where
     S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin,
 {
+    /// Reserves space for a request of `bytes` in one of the link's windows.
+    fn poll_window(&mut self, cx: &mut Context<'_>, bytes: usize) -> Poll<Option<OwnedSemaphorePermit>> {
+        let (link, units) = (&self.client.link, window_units(bytes));
+        let reserved = self.window.poll_acquire_many(cx, units);
+        if reserved.is_pending()
+            && (self.in_flight_bytes + bytes) as u64 <= LIGHT_WRITER_BYTES
+            && let Ok(permit) = link.light_window.clone().try_acquire_many_owned(units)
+        {
+            // This leaves the queue of the other window.
+            self.window = PollSemaphore::new(link.window.clone());
+            return Poll::Ready(Some(permit));
+        }
+        reserved
+    }
+
     /// Sends requests until there are none left or a window is full.
     fn fill_window(&mut self, cx: &mut Context<'_>) -> Result<(), PeerRpcError> {
         let window = if self.follower_accepted { MAX_IN_FLIGHT_APPENDS } else { 1 };
@@ -421,10 +436,7 @@ where
                 return Ok(());
             }
             let Some(bytes) = self.staged.as_ref().map(|staged| staged.frame.len()) else { return Ok(()) };
-            let permit = match self.window.poll_acquire_many(cx, window_units(bytes)) {
-                Poll::Ready(permit) => permit,
-                Poll::Pending => return Ok(()),
-            };
+            let Poll::Ready(permit) = self.poll_window(cx, bytes) else { return Ok(()) };
             let Some(AppendAwaitingWindow { frame, prev_log_id, last_log_id }) = self.staged.take() else {
                 return Ok(());
             };
@@ -522,16 +534,28 @@ where
         Poll::Ready(RPCError::Unreachable(Unreachable::new(&std::io::Error::other(reason))))
     }
 
+    /// Settles the group's debt with the follower after a response to an append of `bytes`.
+    fn pace_proposer(&self, has_backlog: bool, bytes: usize) {
+        let RaftMemberRpcClient { ref links, group, broker, .. } = *self.client;
+        if !has_backlog || is_metadata(group) || !links.is_worth_waiting_for(broker) {
+            links.follower_pacing.release(group, broker);
+        } else if self.in_flight.is_empty() && self.staged.is_none() {
+            links.follower_pacing.record_acknowledgement(group, broker, None);
+        } else {
+            links.follower_pacing.record_acknowledgement(group, broker, Some(bytes));
+        }
+    }
+
     fn complete_oldest(
         &mut self,
         reply: PeerCallResult,
     ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
         self.waited = Duration::ZERO;
         let append = self.in_flight.pop_front();
-        let (prev_log_id, last_log_id) = append.map_or((None, None), |append| {
-            self.in_flight_bytes = self.in_flight_bytes.saturating_sub(append.bytes);
-            (append.prev_log_id, append.last_log_id)
-        });
+        let (prev_log_id, last_log_id, bytes) =
+            append.map_or((None, None, 0), |append| (append.prev_log_id, append.last_log_id, append.bytes));
+        self.in_flight_bytes = self.in_flight_bytes.saturating_sub(bytes);
+        self.pace_proposer(reply.as_deref().is_ok_and(|body| body == ACCEPTED_WITH_BACKLOG), bytes);
         let body = reply
             .map_err(|error| self.client.to_rpc_error(error, RPCTypes::AppendEntries, APPEND_TIMEOUT))?;
         self.client.to_append_result(body, prev_log_id, last_log_id)

@@ -23,6 +23,8 @@ use crate::raft::peer::state::SharedPeerContext;
 /// Maximum total size of in-flight appends to one broker. Larger than the bandwidth-delay product of a fast
 /// network, but small enough for the receiver to hold in memory.
 pub(crate) const APPEND_WINDOW: usize = 32 << 20;
+/// A further window, with which a group that has little in flight passes those that wait for [`APPEND_WINDOW`].
+const LIGHT_APPEND_WINDOW: usize = 4 << 20;
 /// The window is counted in units of this size, so that it also limits the number of appends.
 pub(crate) const WINDOW_UNIT: usize = 1 << 10;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -63,6 +65,7 @@ pub(crate) struct OutboundPeerLink {
     peer_seen: Notify,
     pub(crate) learner_pacer: LearnerPacer,
     pub(crate) window: Arc<Semaphore>,
+    pub(crate) light_window: Arc<Semaphore>,
     /// Why the last handshake was rejected, by this broker or by the peer.
     rejection: Mutex<Option<String>>,
 }
@@ -131,6 +134,7 @@ impl OutboundPeerLink {
             peer_seen: Notify::new(),
             learner_pacer: LearnerPacer::new(),
             window: Arc::new(Semaphore::new(APPEND_WINDOW / WINDOW_UNIT)),
+            light_window: Arc::new(Semaphore::new(LIGHT_APPEND_WINDOW / WINDOW_UNIT)),
             rejection: Mutex::default(),
         }
     }

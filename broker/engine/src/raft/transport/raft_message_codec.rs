@@ -242,6 +242,9 @@ fn get_entry(body: &mut Bytes, body_len: usize) -> Result<Entry> {
     Ok(Entry { log_id, payload })
 }
 
+/// The response of a follower that has accepted an append while its WAL has a backlog.
+pub(crate) const ACCEPTED_WITH_BACKLOG: &[u8] = &[4];
+
 /// Encodes a follower's response to an append.
 pub(crate) fn encode_append_reply(reply: &std::result::Result<(), AppendRejection>) -> Bytes {
     match reply {
@@ -277,7 +280,7 @@ impl From<AppendError<TypeConfig>> for AppendRejection {
 pub(crate) fn decode_append_reply(mut body: Bytes) -> Result<std::result::Result<(), AppendRejection>> {
     ensure_remaining(&body, 1)?;
     let reply = match body.get_u8() {
-        0 => Ok(()),
+        0 | 4 => Ok(()),
         2 => Err(AppendRejection::Conflict),
         3 => Err(AppendRejection::HigherVote(decode_item(&mut body, raft_type_codec::decode_vote)?)),
         _ => return Err(MalformedMessageError("unknown append response kind")),
@@ -287,7 +290,7 @@ pub(crate) fn decode_append_reply(mut body: Bytes) -> Result<std::result::Result
 
 /// Returns true if an append response acknowledges the sender as leader, even if it rejects the entries.
 pub(crate) fn acknowledges_leader(reply: &Bytes) -> bool {
-    matches!(reply.first(), Some(0 | 2))
+    matches!(reply.first(), Some(0 | 2 | 4))
 }
 
 impl TransferLeaderRequestBody {
@@ -465,6 +468,9 @@ mod tests {
         assert_eq!(&higher[..], [3, 4, 0, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0, 0, 0, 0, 0, 0]);
         assert_eq!(&encode_append_reply(&Ok(()))[..], [0]);
         assert_eq!(&encode_append_reply(&Err(AppendRejection::Conflict))[..], [2]);
+        let with_backlog = Bytes::from_static(ACCEPTED_WITH_BACKLOG);
+        assert!(with_backlog[..] == [4] && acknowledges_leader(&with_backlog));
+        assert_eq!(decode_append_reply(with_backlog), Ok(Ok(())));
     }
 
     proptest! {

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use diagnostics::{
-    Broker, ClientRejection, Disk, Facts, FsyncStats, KeyShare, Partition, Transaction, WriteStats,
+    Broker, ClientRejection, Disk, Facts, FsyncStats, KeyShare, Partition, Transaction, VolumeSaturation,
+    WriteStats,
 };
 use disk::FreeSpaceReserve;
 use engine::metadata::image::MetadataImage;
@@ -145,6 +146,12 @@ impl Api {
         Broker {
             disk,
             syncs: (count > 0).then_some(syncs),
+            saturation: parts.env.disk_scheduler.saturation().map(|load| VolumeSaturation {
+                bytes_per_second: load.bytes_per_second,
+                requests_per_second: load.requests_per_second,
+                largest_user: load.largest_user.label().to_owned(),
+                largest_user_percent: load.largest_user_percent,
+            }),
             round_trips_us,
             certificate_ends_ms: expiry.map(|expiry| expiry.time_ms),
             bytes_in: Some(self.0.traffic.bytes_in_last_minute()),

@@ -46,6 +46,7 @@ impl Api {
             tiering.update_metrics(&metrics.remote_storage);
         }
         metrics.set_limit_usage(&self.storage_sampler.latest.load().limits.used_ratios);
+        metrics.disk_scheduler.update(&self.access.deps().env.disk_scheduler);
         metrics.catch_up.update(self.access.deps().partitions.catch_up_progress().as_ref());
         metrics.scrub.update(&self.access.deps().partitions);
         let conflicts = self.access.deps().partitions.sequence_conflicts();

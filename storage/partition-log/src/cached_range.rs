@@ -1,4 +1,4 @@
-//! Log ranges whose write-back has been started and that will later be evicted from the page cache.
+//! Log ranges that were written or read, and that will later be evicted from the page cache.
 
 use std::sync::Weak;
 
@@ -6,15 +6,15 @@ use disk::DiskFile;
 
 use crate::LogError;
 
-/// A byte range of a segment whose write-back has been started. It does not keep the file open.
+/// A byte range of a segment in the page cache. It does not keep the file open.
 #[derive(Debug, Clone)]
-pub struct WritebackRange {
+pub struct CachedRange {
     pub(crate) file: Weak<dyn DiskFile>,
     pub(crate) position: u64,
     pub(crate) len: u64,
 }
 
-impl WritebackRange {
+impl CachedRange {
     /// Length in bytes.
     #[must_use]
     pub fn bytes(&self) -> u64 {

@@ -1,0 +1,73 @@
+//! What real files send to the device during a paced job.
+
+use std::sync::{Arc, Mutex};
+
+use disk::{DeviceRequest, Disk, DiskFile, JobPacing, OpenOptions, OsDisk, locked, run_paced};
+
+const REQUEST_BYTES: usize = 256 << 10;
+
+#[derive(Default)]
+struct RecordedRequests(Mutex<Vec<usize>>);
+
+impl JobPacing for RecordedRequests {
+    fn max_request_bytes(&self) -> u64 {
+        REQUEST_BYTES as u64
+    }
+
+    fn record(&self, request: DeviceRequest) {
+        locked(&self.0).push(disk::saturating_usize(request.bytes));
+    }
+}
+
+/// Returns the sizes of the job's requests.
+fn requests_of(job: impl FnOnce()) -> Vec<usize> {
+    let recorded = Arc::new(RecordedRequests::default());
+    run_paced(recorded.clone(), job);
+    locked(&recorded.0).clone()
+}
+
+/// The build directory is on a real disk even where the temporary directory is in memory.
+fn create_file() -> (tempfile::TempDir, Arc<dyn DiskFile>) {
+    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let options = OpenOptions { create: true, without_read_ahead: true, ..OpenOptions::default() };
+    let file = OsDisk::new().open(&dir.path().join("file"), options).unwrap();
+    (dir, file)
+}
+
+#[test]
+fn sync_writes_earlier_appends_in_requests_of_the_schedulers_size() {
+    let (_dir, file) = create_file();
+    (0..100).for_each(|number| file.write_at(&[7; 10_000], number * 10_000).unwrap());
+    let rest = 1_000_000 - 3 * REQUEST_BYTES;
+    assert_eq!(
+        requests_of(|| file.sync_data().unwrap()),
+        [REQUEST_BYTES, REQUEST_BYTES, REQUEST_BYTES, rest, 0]
+    );
+    assert_eq!(requests_of(|| file.sync_data().unwrap()), [0]);
+}
+
+#[test]
+fn job_writes_back_whole_requests_when_it_ends() {
+    let (_dir, file) = create_file();
+    let write = |offset: usize, len| requests_of(|| file.write_at(&vec![7; len], offset as u64).unwrap());
+    assert_eq!(write(0, REQUEST_BYTES / 2), []);
+    assert_eq!(write(REQUEST_BYTES / 2, 2 * REQUEST_BYTES), [REQUEST_BYTES; 2]);
+    assert_eq!(requests_of(|| file.start_writeback(0, 1).unwrap()), [REQUEST_BYTES / 2]);
+}
+
+#[test]
+fn cold_read_is_split_and_returns_the_same_bytes() {
+    let (_dir, file) = create_file();
+    let content: Vec<u8> = (0..=250).cycle().take(4 * REQUEST_BYTES + 123).collect();
+    file.write_at(&content, 0).and_then(|()| file.sync_data()).unwrap();
+    file.release_cache(0, 2 * content.len() as u64).unwrap();
+    let mut buffer = vec![0; 8 * REQUEST_BYTES];
+    assert!(!file.read_nowait(&mut buffer[..content.len()], 0).unwrap());
+    let requests = requests_of(|| assert_eq!(file.read_at(&mut buffer, 5).unwrap(), content.len() - 5));
+    assert_eq!(buffer[..content.len() - 5], content[5..]);
+    // A fast device can answer before the read has to wait.
+    assert!(requests.len() <= 5 && requests.iter().all(|bytes| *bytes <= REQUEST_BYTES), "{requests:?}");
+    if file.read_nowait(&mut buffer[..content.len()], 0).unwrap() {
+        assert_eq!(requests_of(|| file.read_exact_at(&mut buffer[..content.len()], 0).unwrap()), []);
+    }
+}
