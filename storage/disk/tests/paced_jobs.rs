@@ -1,5 +1,7 @@
 //! What real files send to the device during a paced job.
 
+#![cfg(test)]
+
 use std::sync::{Arc, Mutex};
 
 use disk::{DeviceRequest, Disk, DiskFile, JobPacing, OpenOptions, OsDisk, locked, run_paced};
