@@ -114,6 +114,10 @@ async fn only_heavy_groups_wait_in_front_of_a_backlog_and_not_for_a_hung_disk() 
     assert!(!wal.has_room(1));
     tokio::time::advance(Duration::from_secs(1)).await;
     assert!(wal.has_room(1));
+    wal.write();
+    assert!(wal.has_room(1), "nor for a disk whose last write was slow");
+    wal.write();
+    assert!(!wal.has_room(1));
 }
 
 #[tokio::test(start_paused = true)]

@@ -537,7 +537,9 @@ async fn writers_wait_while_a_hung_disk_has_a_full_queue() {
     assert_eq!(queued - 64, 256, "small requests have a further 8 MiB");
     let (hung, mut waiting) = (wal.pending_write(), Box::pin(wal.budget().acquire(1)));
     assert!(hung.is_some() && (&mut waiting).now_or_never().is_none());
-    writer.step(WriterStepWaitMode::NonBlocking);
+    while wal.entry_location(1, 9).is_none() {
+        writer.step(WriterStepWaitMode::NonBlocking);
+    }
     assert!(wal.pending_write() > hung && waiting.now_or_never().is_some());
 }
 

@@ -27,10 +27,9 @@ use super::error_report::print_error;
 
 /// Timeout for a graceful shutdown. It is shorter than the 30 s grace period that containers get.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(20);
-/// The pool for blocking disk I/O can grow to this many threads per worker thread, and to at least
-/// `BLOCKING_POOL_MIN`. Each Raft group's flush and each uncached read occupies one briefly. Flushes,
-/// password hashes and schema conversions can together take two per worker, and reads must not wait behind
-/// them.
+/// Apart from the disk scheduler's threads, the blocking pool can grow to this many threads per worker thread, and to at
+/// least `BLOCKING_POOL_MIN`. Password hashes and schema conversions can together take two per worker, and checkpoints
+/// and lookups must not wait behind them.
 const BLOCKING_THREADS_PER_WORKER: usize = 4;
 const BLOCKING_POOL_MIN: usize = 16;
 /// Idle blocking threads exit after this time.
@@ -83,7 +82,9 @@ pub(crate) fn run(args: &ServeArgs) -> anyhow::Result<ExitCode> {
     let keep_alive = if has_low_memory() { LOW_MEMORY_THREAD_KEEP_ALIVE } else { BLOCKING_THREAD_KEEP_ALIVE };
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(threads)
-        .max_blocking_threads(BLOCKING_POOL_MIN.max(threads * BLOCKING_THREADS_PER_WORKER))
+        .max_blocking_threads(
+            BLOCKING_POOL_MIN.max(threads * BLOCKING_THREADS_PER_WORKER) + DiskScheduler::MAX_THREADS,
+        )
         .thread_keep_alive(keep_alive)
         .thread_name("altair")
         .enable_all()

@@ -40,6 +40,10 @@ struct QueueState {
     latency_sums: (f64, f64),
     /// Whether a write since the last sample has left requests that did not fit.
     had_backlog: bool,
+    /// The duration of the fastest write since the last sample.
+    fastest_write: Option<Duration>,
+    /// The duration of the latest write, or of the latest attempt on a full disk.
+    last_write: Duration,
     fill_level: QueueFillLevel,
     closed: bool,
     failed: Option<String>,
@@ -51,7 +55,9 @@ struct QueueState {
 impl QueueState {
     fn is_saturated(&self) -> bool {
         self.requests.bytes() > SHORT_QUEUE_BYTES
-            && self.pending_since.is_some_and(|since| since.elapsed() < MAX_HEALTHY_WRITE_TIME)
+            && self
+                .pending_since
+                .is_some_and(|since| since.elapsed().max(self.last_write) < MAX_HEALTHY_WRITE_TIME)
     }
 
     fn add_pending_latency(&mut self) {
@@ -77,8 +83,8 @@ pub(crate) struct RequestQueue {
 pub struct WriteLatencySample {
     /// The mean duration of the writes, weighted by their duration.
     pub latency: Duration,
-    /// Whether more was queued than fits into one write.
-    pub had_backlog: bool,
+    /// The duration of the fastest write, if more was queued than fits into one.
+    pub fastest_with_backlog: Option<Duration>,
 }
 
 /// The outcome of waiting on the request queue.
@@ -182,6 +188,9 @@ impl RequestQueue {
         state.is_writing = false;
         state.finished_writes += 1;
         state.add_pending_latency();
+        let duration = state.pending_since.map_or(Duration::ZERO, |since| since.elapsed());
+        state.last_write = duration;
+        state.fastest_write = Some(state.fastest_write.map_or(duration, |fastest| fastest.min(duration)));
         state.pending_since = (!state.requests.is_empty()).then(Instant::now);
     }
 
@@ -191,7 +200,11 @@ impl RequestQueue {
         state.add_pending_latency();
         let (sum, squares) = std::mem::take(&mut state.latency_sums);
         let had_backlog = std::mem::take(&mut state.had_backlog);
-        Some(WriteLatencySample { latency: Duration::try_from_secs_f64(squares / sum).ok()?, had_backlog })
+        let fastest_with_backlog = state.fastest_write.take().filter(|_| had_backlog);
+        Some(WriteLatencySample {
+            latency: Duration::try_from_secs_f64(squares / sum).ok()?,
+            fastest_with_backlog,
+        })
     }
 
     /// See [`Wal::pending_write`](super::Wal::pending_write).

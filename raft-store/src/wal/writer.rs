@@ -36,7 +36,7 @@ pub(super) const DURABILITY_MARKER_DELAY: Duration = Duration::from_millis(5);
 /// replicated to followers.
 const EVICTION_STEPS_PER_FILE: u64 = 8;
 
-/// Writes shrink in proportion to the WAL's free space between these percentages.
+/// The scheduler's size of a write shrinks in proportion to the WAL's free space between these percentages.
 const FULL_SPEED_FREE_PERCENT: u64 = 40;
 const SLOWEST_FREE_PERCENT: u64 = 4;
 

@@ -6,8 +6,14 @@
 
 use std::time::Duration;
 
+use tokio::time::Instant;
+
 /// The time by which the scheduler's own requests may delay another one.
 const QUEUE_DELAY: Duration = Duration::from_millis(4);
+/// A base latency above `QUEUE_DELAY` may be that of a past fault, which a full queue would hide for good. The queue is
+/// therefore drained for a few target latencies in each period of many.
+const PROBE_LATENCIES: u128 = 3;
+const PROBE_PERIOD_LATENCIES: u128 = 64;
 /// The factor by which an estimate can change per interval. A rented volume allows short bursts above its limit.
 const MAX_INCREASE: f64 = 1.5;
 const MAX_DECREASE: f64 = 0.5;
@@ -58,13 +64,14 @@ pub(crate) struct CapacityEstimator {
     capacity: DiskCapacity,
     /// The latency of a small request that does not queue.
     base_latency: Option<Duration>,
+    created_at: Instant,
 }
 
 impl Default for CapacityEstimator {
     /// Starts from the smallest common rented volume.
     fn default() -> Self {
         let capacity = DiskCapacity { bytes_per_second: 125.0 * 1_048_576.0, requests_per_second: 3_000.0 };
-        Self { capacity, base_latency: None }
+        Self { capacity, base_latency: None, created_at: Instant::now() }
     }
 }
 
@@ -77,10 +84,18 @@ impl CapacityEstimator {
         self.base_latency.unwrap_or_default() + QUEUE_DELAY
     }
 
+    /// Returns true while as little as possible should be in flight, so that the base latency shows.
+    pub(crate) fn is_probing(&self) -> bool {
+        let latencies = || self.created_at.elapsed().as_micros() / self.target_latency().as_micros();
+        self.base_latency > Some(QUEUE_DELAY) && latencies() % PROBE_PERIOD_LATENCIES < PROBE_LATENCIES
+    }
+
     /// Records a small request that had little or nothing in front of it. A single slow one has little effect.
     pub(crate) fn record_unqueued(&mut self, latency: Duration) {
         let base = self.base_latency.unwrap_or(latency.min(QUEUE_DELAY));
         self.base_latency = Some(match latency.checked_sub(base) {
+            // Earlier requests are still draining.
+            Some(_) if self.is_probing() => base,
             Some(excess) => base + (excess / 8).min(base / 8 + QUEUE_DELAY / 16),
             None => (base + latency) / 2,
         });

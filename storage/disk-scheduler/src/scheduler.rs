@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use crate::capacity::DiskCapacity;
 use crate::usage::{DiskSaturation, DiskUsage};
-use crate::windows::DiskWindows;
+use crate::windows::{DiskWindows, MAX_JOBS_PER_CLASS};
 use crate::work::{DiskWork, PerWork};
 
 /// A job counts as long once it has transferred this much, like the check of a whole segment.
@@ -24,11 +24,13 @@ type QueuedJob = Box<dyn FnOnce(Arc<dyn JobPacing>) + Send>;
 
 /// The scheduler of one disk. Cheap to clone.
 ///
-/// Its queues are bounded by their callers, each of which waits for its job.
+/// Its callers bound its queues: each waits for its job, or spawns only a few.
 #[derive(Clone)]
 pub struct DiskScheduler {
     io: BlockingIoRunner,
     state: Arc<Mutex<SchedulerState>>,
+    /// The callers of one user wait in turn, so that many of them take no more of a shared rate than one.
+    turns: Arc<PerWork<tokio::sync::Mutex<()>>>,
 }
 
 struct SchedulerState {
@@ -65,12 +67,15 @@ struct RunningJob {
 }
 
 impl DiskScheduler {
+    /// The threads that its jobs can occupy, apart from a few long ones.
+    pub const MAX_THREADS: usize = 3 * MAX_JOBS_PER_CLASS + DiskWork::ALL.len();
+
     /// Creates a scheduler whose jobs run on `io`.
     #[must_use]
     pub fn new(io: BlockingIoRunner) -> Self {
         let (queues, limits, background_share) = Default::default();
         let state = SchedulerState { windows: DiskWindows::new(), queues, limits, background_share };
-        Self { io, state: Arc::new(Mutex::new(state)) }
+        Self { io, state: Arc::new(Mutex::new(state)), turns: Arc::default() }
     }
 
     /// Runs a blocking job when its turn comes, and [paces](run_paced) its requests. A panic is propagated to the caller.
@@ -112,16 +117,21 @@ impl DiskScheduler {
     ///
     /// The windows alone would leave it more than its share, because they cannot be smaller than one request.
     pub async fn wait_for_limit(&self, work: DiskWork, bytes: u64, bytes_per_second: Option<u64>) {
-        let start = {
-            let state = &mut *self.lock();
-            let limited = bytes_per_second.map(|rate| state.limits[work as usize].reserve(bytes, rate));
-            let share = state.windows.background_bytes_per_second();
-            limited.max(share.map(|rate| state.background_share.reserve(bytes, rate)))
-        };
-        match start {
+        match bytes_per_second.map(|rate| self.lock().limits[work as usize].reserve(bytes, rate)) {
             Some(start) => tokio::time::sleep_until(start).await,
             // A loop over jobs that run inline would otherwise never let other tasks run.
             None => tokio::task::yield_now().await,
+        }
+        let _turn = self.turns[work as usize].lock().await;
+        let start = {
+            let state = &mut *self.lock();
+            state
+                .windows
+                .background_bytes_per_second()
+                .map(|rate| state.background_share.reserve(bytes, rate))
+        };
+        if let Some(start) = start {
+            tokio::time::sleep_until(start).await;
         }
     }
 

@@ -12,9 +12,9 @@ use crate::work::{DiskClass, DiskWork, PerWork};
 const MIN_REQUEST_BYTES: u64 = 128 << 10;
 const MAX_REQUEST_BYTES: u64 = 4 << 20;
 /// Each job has a thread.
-const MAX_JOBS_PER_CLASS: u64 = 64;
+pub(crate) const MAX_JOBS_PER_CLASS: usize = 16;
 /// Flushes mostly wait for syncs, and concurrent syncs share a commit of the file system's journal.
-const MIN_FLUSH_JOBS: u64 = 8;
+const MIN_FLUSH_JOBS: usize = 8;
 /// A write of the WAL should take this long. The next one, with the entries of light partitions, waits for it.
 const WAL_WRITE_TIME: Duration = Duration::from_millis(16);
 /// With smaller writes, a disk with slow syncs would deliver much less than it can.
@@ -55,8 +55,8 @@ impl DiskWindows {
             self.wal_write_bytes = (3 * self.wal_write_bytes + request.bytes) / 4;
         }
         // The windows of a disk that has become slow shrink to their minimum, and it then shows its new base latency.
-        let is_queue_short =
-            self.total_bytes() <= MIN_REQUEST_BYTES || is_wal && self.running.iter().all(|jobs| *jobs == 0);
+        let is_queue_short = self.total_bytes() <= 3 * MIN_REQUEST_BYTES
+            || is_wal && self.running.iter().all(|jobs| *jobs == 0);
         if is_queue_short && !self.has_wal_backlog && (1..=MIN_REQUEST_BYTES).contains(&request.bytes) {
             self.estimator.record_unqueued(request.latency);
         }
@@ -93,8 +93,13 @@ impl DiskWindows {
         let (capacity, bytes) = (self.estimator.capacity(), self.window_bytes(class));
         let time = Duration::from_secs_f64(bytes as f64 / capacity.bytes_per_second);
         let jobs = amount_within(capacity.requests_per_second, time).min(bytes / MIN_REQUEST_BYTES);
-        let min_jobs = if class == DiskClass::Flush { MIN_FLUSH_JOBS } else { 1 };
-        saturating_usize(jobs.clamp(min_jobs, MAX_JOBS_PER_CLASS))
+        let min_jobs = match class {
+            DiskClass::Flush => MIN_FLUSH_JOBS,
+            _ if self.has_wal_backlog => 1,
+            // With one request in flight, the disk would be idle for the latency of each.
+            _ => 2,
+        };
+        saturating_usize(jobs).clamp(min_jobs, MAX_JOBS_PER_CLASS)
     }
 
     fn window_bytes(&self, class: DiskClass) -> u64 {
@@ -110,7 +115,11 @@ impl DiskWindows {
 
     /// Returns the bytes in flight with which the disk delivers its capacity at the target latency.
     fn total_bytes(&self) -> u64 {
-        self.estimator.capacity().bytes_within(self.estimator.target_latency())
+        if self.estimator.is_probing() {
+            0
+        } else {
+            self.estimator.capacity().bytes_within(self.estimator.target_latency())
+        }
     }
 
     fn running_in(&self, class: DiskClass) -> usize {

@@ -216,6 +216,7 @@ features! {
     /// A replica rewrites its first segment from the log start on, and erased WAL files get a stamp.
     RECORD_ERASURE = 17, "records that are deleted from the middle of a segment free their space, and are erased";
     FOLLOWER_PACING = crate::raft::FOLLOWER_PACING_LEVEL, "the heaviest writers wait for a follower whose volume is at its limit";
+    PRIORITY_OF_FOLLOW_UP_COPIES = 17, "a leader serves the end of a catch-up before its background work";
 }
 
 /// The released builds, each with the highest level that it supports. Every release adds an entry. All of them

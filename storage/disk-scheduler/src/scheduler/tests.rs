@@ -119,3 +119,16 @@ async fn background_work_shares_an_eighth_of_the_disk_while_the_wal_has_a_backlo
         assert_eq!(started.elapsed().as_secs(), expected_secs);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn many_callers_of_one_user_do_not_crowd_out_another() {
+    let (scheduler, started) = (DiskScheduler::new(BlockingIoRunner::inline()), Instant::now());
+    scheduler.record_wal_write(DeviceRequest { bytes: 2 << 20, latency: Duration::ZERO }, true);
+    let uploads = (0..64).map(|_| scheduler.wait_for_limit(DiskWork::Upload, 4 << 20, None));
+    let copy = async {
+        scheduler.wait_for_limit(DiskWork::ReplicaCopy, 1 << 20, None).await;
+        started.elapsed()
+    };
+    let (_, waited) = tokio::join!(biased; futures::future::join_all(uploads), copy);
+    assert!(waited < Duration::from_secs(1), "{waited:?}");
+}

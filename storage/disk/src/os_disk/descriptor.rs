@@ -41,15 +41,18 @@ impl FileDescriptor {
             remaining = remaining.saturating_sub(range.bytes);
             let (in_flight, started) = (self.write_back_in_flight.read(), Instant::now());
             let (offset, len) = (range.span.start, range.span.end - range.span.start);
-            match may_block(|| page_cache::write_back(&self.file, offset, len)) {
-                Ok(()) => drop(in_flight),
-                // The file system or a sandbox does not support the call.
+            // Only a call that does not wait shows that the file system or a sandbox does not support it.
+            let result = match may_block(|| page_cache::start_writeback(&self.file, offset, len)) {
                 Err(Errno::NOSYS | Errno::OPNOTSUPP | Errno::INVAL | Errno::SPIPE | Errno::PERM) => return,
-                Err(error) => {
-                    WRITE_BACK_FAILURE.get_or_init(|| error);
-                    return;
+                started => {
+                    started.and_then(|()| may_block(|| page_cache::write_back(&self.file, offset, len)))
                 }
+            };
+            if let Err(error) = result {
+                WRITE_BACK_FAILURE.get_or_init(|| error);
+                return;
             }
+            drop(in_flight);
             pacing.record(DeviceRequest { bytes: range.bytes, latency: started.elapsed() });
         }
     }
@@ -63,7 +66,9 @@ impl FileDescriptor {
         if self.write_back_in_flight.try_write().is_err() {
             may_block(|| drop(self.write_back_in_flight.write()));
         }
-        WRITE_BACK_FAILURE.get().map_or(Ok(()), |error| Err((*error).into()))
+        let to_error =
+            |error| io::Error::other(format!("an earlier write to a file on this disk failed: {error}"));
+        WRITE_BACK_FAILURE.get().map_or(Ok(()), |error| Err(to_error(error)))
     }
 }
 

@@ -122,7 +122,11 @@ impl ReadAhead {
         let (reader, cached) = (reader.clone(), self.cached.clone());
         let read = move || {
             let batches = range.read(&reader, false)?.unwrap_or_default();
-            limit_cache(&cached, reader.chunks_from(range.from, 1).first().and_then(SegmentChunk::range));
+            let bytes = batches.iter().map(|batch| batch.len() as u64).sum::<u64>();
+            for chunk in reader.chunks_from(range.from, saturating_usize(bytes.div_ceil(SegmentChunk::BYTES)))
+            {
+                limit_cache(&cached, chunk.range());
+            }
             Ok(batches)
         };
         self.scheduler.run(DiskWork::ColdRead, read).await

@@ -21,6 +21,7 @@ use wire::ids::BrokerId;
 
 use super::catch_up_scheduler::{CatchUpScheduler, ScheduledCopy};
 use super::segment_range_request::SegmentRangeRequest;
+use crate::metadata::feature_level;
 use crate::partition::apply::replica_log::ReplicaLog;
 use crate::partition::storage::disk_guard::SnapshotSpaceReservation;
 use crate::partition::storage::manifest::ReplicaStateManifest;
@@ -236,7 +237,9 @@ impl SnapshotDownload {
                 let (bytes, limit) = (request.length.into(), self.resources.max_bytes_per_second);
                 self.resources.disk_scheduler.wait_for_limit(DiskWork::ReplicaCopy, bytes, limit).await;
             }
-            request
+            let can_tell =
+                self.log.env.metadata.image().feature_level >= feature_level::PRIORITY_OF_FOLLOW_UP_COPIES;
+            SegmentRangeRequest { is_follow_up: copy.is_follow_up() && can_tell, ..request }
         };
         self.abandoned.run_until_cancelled(admitted).await.ok_or_else(abandoned_error)
     }

@@ -195,7 +195,8 @@ impl SnapshotExchange for ReplicaSnapshotTransfer {
             let length = usize::try_from(range.length).unwrap_or(MAX_RANGE_BYTES).min(MAX_RANGE_BYTES);
             let reader = log.reader();
             let task_reader = reader.clone();
-            let read = scheduler.run(DiskWork::ReplicaCopy, move || match length {
+            let work = if range.is_follow_up { DiskWork::CatchUp } else { DiskWork::ReplicaCopy };
+            let read = scheduler.run(work, move || match length {
                 0 => task_reader.verify_segment(range.base).map(|()| Bytes::new()),
                 _ => task_reader.read_segment_range(range.base, range.generation, range.position, length),
             });

@@ -62,8 +62,12 @@ const STATE_UNIT_BYTES: u64 = 64 << 10;
 const MAX_DELAY_FACTOR: u32 = 16;
 /// The replicas that wait for their flush at a time. The disk scheduler decides how many of them it runs.
 const FLUSH_CONCURRENCY: usize = 64;
-/// Timeout for acquiring a replica's file lock. It exceeds one step of background work on a saturated disk.
-const FILE_LOCK_TIMEOUT: Duration = Duration::from_secs(1);
+/// The replicas that remove their old files at a time, each on a thread of the blocking pool.
+const CLEANUP_CONCURRENCY: usize = 8;
+/// Timeout for acquiring a replica's file lock. The other replicas wait for the checkpoint meanwhile.
+const FILE_LOCK_TIMEOUT: Duration = Duration::from_millis(100);
+/// The same under WAL pressure. On a saturated disk, one step of background work can take this long.
+const URGENT_FILE_LOCK_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long to wait for Raft to pick up the flushed state as its snapshot. After a timeout, the next flush
 /// purges the log.
 const PURGE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -330,9 +334,10 @@ pub(crate) async fn flush_replicas(
 ) -> Result<(), String> {
     let under_pressure = scope == FlushScope::Everything;
     shared.dirty.store(0, Ordering::Relaxed);
+    let lock_timeout = if under_pressure { URGENT_FILE_LOCK_TIMEOUT } else { FILE_LOCK_TIMEOUT };
     let mut flushed = Vec::new();
     let mut flushes = stream::iter(select_replicas(shared, replicas, scope))
-        .map(|replica| flush_replica(shared, replica))
+        .map(|replica| flush_replica(shared, replica, lock_timeout))
         .buffer_unordered(FLUSH_CONCURRENCY);
     while let Some(result) = flushes.next().await {
         flushed.extend(result.map_err(|error| format!("flush failed: {}", format_error_chain(&error)))?);
@@ -362,7 +367,7 @@ pub(crate) async fn flush_replicas(
     };
     *locked(&shared.last_flush) = Some(Instant::now());
     let finished =
-        stream::iter(flushed).map(|flushed| finish_flush(shared, flushed)).buffered(FLUSH_CONCURRENCY);
+        stream::iter(flushed).map(|flushed| finish_flush(shared, flushed)).buffered(CLEANUP_CONCURRENCY);
     let checkpointed: Vec<Arc<Replica>> = finished.collect().await;
     let purged = if under_pressure { shared.replicas.all_by_group() } else { checkpointed };
     stream::iter(purged)
@@ -380,11 +385,12 @@ fn retry_interval(shared: &PartitionManagerContext) -> Duration {
 async fn flush_replica(
     shared: &PartitionManagerContext,
     replica: Arc<Replica>,
+    lock_timeout: Duration,
 ) -> Result<Option<FlushedReplica>, state_file::StateFileError> {
     let log = replica.core().log.clone();
     // A timeout means that a snapshot is being verified or installed, which ends with its own checkpoint.
     // Compaction releases the lock between steps.
-    let Ok(files_guard) = timeout(FILE_LOCK_TIMEOUT, log.files.clone().lock_owned()).await else {
+    let Ok(files_guard) = timeout(lock_timeout, log.files.clone().lock_owned()).await else {
         return Ok(None);
     };
     if !shared.is_open(&replica) {

@@ -119,7 +119,10 @@ pub(super) async fn start_with_store(
     remote_tuning: RemoteStorageTuning,
 ) -> TestBroker {
     let url = if remote_store.is_some() { "file:///injected" } else { "" };
-    let remote_config = RemoteStorageConfig { url: url.into(), ..RemoteStorageConfig::default() };
+    // With this limit, a broker stores eight chunks at a time, whatever the machine's memory.
+    let upload_bytes_per_second = Some(64 << 20);
+    let remote_config =
+        RemoteStorageConfig { url: url.into(), upload_bytes_per_second, ..RemoteStorageConfig::default() };
     let listener = TcpNet.listen(spec.addr.parse().unwrap()).await.unwrap();
     let addr = listener.local_addr().unwrap().to_string();
     let fatal = FatalShutdown::new();

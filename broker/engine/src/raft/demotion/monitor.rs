@@ -34,7 +34,9 @@ struct PerformanceSample {
     cpu_time: Duration,
     /// The bytes that all users have read from the disk or written to it.
     disk_bytes: u64,
-    had_wal_backlog: bool,
+    wal_bytes: u64,
+    /// The fastest write of a WAL that had a backlog.
+    fastest_write_with_backlog: Option<Duration>,
 }
 
 /// Measures and evaluates the local broker. It takes no lock that is held during I/O.
@@ -98,7 +100,8 @@ impl PerformanceMonitor {
             round_trip: lower_median(round_trips),
             cpu_time: self.peers.env.clock.cpu_time(),
             disk_bytes: DiskWork::ALL.into_iter().map(|work| scheduler.usage(work).bytes).sum(),
-            had_wal_backlog: writes.is_some_and(|writes| writes.had_backlog),
+            wal_bytes: scheduler.usage(DiskWork::Wal).bytes,
+            fastest_write_with_backlog: writes.and_then(|writes| writes.fastest_with_backlog),
         });
         self.samples.truncate(LOAD_SAMPLES);
     }
@@ -112,8 +115,8 @@ impl PerformanceMonitor {
         let reports: Vec<_> =
             successors.filter_map(|broker| self.peers.performance.peer(*broker).report).collect();
         let mut evaluated = PerformanceReport { latencies_us: self.samples[1].latencies_us, ..report };
-        if self.samples[1].had_wal_backlog {
-            evaluated.discount_saturation(&reports);
+        if let Some(fastest_write) = self.samples[1].fastest_write_with_backlog {
+            evaluated.discount_saturation(fastest_write, &reports);
         }
         let evidence =
             evaluated.find_slowness(&reports, brokers).filter(|_| self.peers.config.demotes_when_slow);
@@ -160,10 +163,14 @@ impl PerformanceMonitor {
                 .map(|sample| sample.latencies_us[resource as usize])
                 .fold(floor, u32::max)
         };
+        let disk_bytes = match self.peers.supports_saturation_reports() {
+            true => newest.disk_bytes - oldest.disk_bytes,
+            false => newest.wal_bytes - oldest.wal_bytes,
+        };
         PerformanceReport {
             latencies_us: MeasuredResource::ALL.map(highest),
             cpu_permille: per_ms(newest.cpu_time.saturating_sub(oldest.cpu_time).as_micros()),
-            disk_kib_per_second: per_ms(u128::from(newest.disk_bytes - oldest.disk_bytes) * 1_000 / 1_024),
+            disk_kib_per_second: per_ms(u128::from(disk_bytes) * 1_000 / 1_024),
             ..PerformanceReport::default()
         }
     }

@@ -41,7 +41,7 @@ pub(crate) struct PerformanceReport {
     pub(super) latencies_us: [u32; 3],
     /// The CPU time that the process uses, in thousandths of a core.
     pub(super) cpu_permille: u32,
-    /// The reads and writes of the disk. Brokers below feature level 17 report only those of the WAL.
+    /// The reads and writes of the disk. Below feature level 17, only those of the WAL.
     pub(super) disk_kib_per_second: u32,
 }
 
@@ -79,13 +79,16 @@ impl PerformanceReport {
         })
     }
 
-    /// Removes the queueing delay from the latency of a disk that has a backlog, but moves about as much data as those of
+    /// Removes the queueing delay from the latency of a disk that has a backlog, but moves about as much data as half of
     /// its peers. It is at its limit, and not faulty. Of several equal volumes, one always gets there first.
-    pub(super) fn discount_saturation(&mut self, peers: &[Self]) {
+    ///
+    /// The delay varies, so half of even the `fastest_write` is the disk's own latency.
+    pub(super) fn discount_saturation(&mut self, fastest_write: Duration, peers: &[Self]) {
         let own = u64::from(self.disk_kib_per_second);
-        if peers.iter().any(|peer| own >= u64::from(peer.disk_kib_per_second) * 3 / 4) {
+        let matched = peers.iter().filter(|peer| own >= u64::from(peer.disk_kib_per_second) * 3 / 4);
+        if 2 * matched.count() >= peers.len() {
             let latency = &mut self.latencies_us[MeasuredResource::Disk as usize];
-            *latency = latency.saturating_sub(SATURATION_DELAY_US);
+            *latency = latency.saturating_sub(SATURATION_DELAY_US).max(to_micros(fastest_write / 2));
         }
     }
 
@@ -195,12 +198,16 @@ mod tests {
 
     #[test]
     fn volume_with_a_backlog_is_slow_only_if_it_delivers_less_or_takes_very_long() {
-        let peers = [disk(5, 120); 2];
-        let is_slow = |mut report: PerformanceReport| {
-            report.discount_saturation(&peers);
-            report.find_slowness(&peers, 3).is_some()
+        let peers = [disk(5, 120), disk(5, 120), disk(5, 120), disk(0, 0)];
+        let is_slow = |(mut report, fastest_ms): (PerformanceReport, u64)| {
+            report.discount_saturation(Duration::from_millis(fastest_ms), &peers);
+            report.find_slowness(&peers, 5).is_some()
         };
-        assert_eq!([disk(120, 118), disk(120, 40), disk(300, 118)].map(is_slow), [false, true, true]);
+        assert!(!is_slow((disk(120, 118), 40)));
+        assert_eq!(
+            [(disk(120, 40), 40), (disk(300, 118), 40), (disk(120, 118), 100)].map(is_slow),
+            [true; 3]
+        );
     }
 
     #[test]

@@ -221,10 +221,13 @@ impl SharedPeerContext {
         }
     }
 
+    pub(crate) fn supports_saturation_reports(&self) -> bool {
+        self.feature_level.load(Ordering::Relaxed) >= FOLLOWER_PACING_LEVEL
+    }
+
     /// Returns true if this broker's responses to appends should say that its WAL has a backlog.
     pub(crate) fn reports_wal_backlog(&self) -> bool {
-        self.feature_level.load(Ordering::Relaxed) >= FOLLOWER_PACING_LEVEL
-            && self.wal_witness.local_wal().is_some_and(Wal::is_saturated)
+        self.supports_saturation_reports() && self.wal_witness.local_wal().is_some_and(Wal::is_saturated)
     }
 
     /// Returns true if the backlog of a follower's WAL means that its volume is at its limit, and not that it is faulty.
