@@ -112,7 +112,9 @@ async fn only_heavy_groups_wait_in_front_of_a_backlog_and_not_for_a_hung_disk() 
     wal.write();
     assert!(waiting.next().now_or_never().is_some());
     assert!(!wal.has_room(1));
-    tokio::time::advance(Duration::from_secs(1)).await;
+    tokio::time::advance(Duration::from_millis(500)).await;
+    assert!(!wal.has_room(1), "a small volume at its limit takes this long");
+    tokio::time::advance(Duration::from_millis(500)).await;
     assert!(wal.has_room(1));
     wal.write();
     assert!(wal.has_room(1), "nor for a disk whose last write was slow");

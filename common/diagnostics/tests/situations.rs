@@ -118,6 +118,21 @@ fn incomplete_facts_are_not_reported_as_healthy() {
 }
 
 #[test]
+fn slow_writes_are_not_ruled_out_while_a_volume_is_at_its_limit() {
+    let at_limit = json!({"bytes_per_second": 1, "requests_per_second": 1, "largest_user": "wal", "largest_user_percent": 90});
+    for (saturation, expected) in [(Value::Null, true), (at_limit, false)] {
+        let facts = json!({
+            "facts": 1,
+            "time_ms": NOW_MS,
+            "brokers": {"1": {"saturation": saturation}},
+            "partitions": {"orders/0": {"leader": 1, "writes": {"entries": 10, "done_us": 2_000_000}}},
+        });
+        let diagnosis = explain(&Facts::from_json(&facts.to_string()).unwrap(), &parse_subject("cluster"));
+        assert_eq!(diagnosis.ruled_out.iter().any(|text| text.contains("slow writes")), expected, "{facts}");
+    }
+}
+
+#[test]
 fn endpoint_is_ruled_out_only_if_its_latest_request_succeeded() {
     for (endpoint, expected) in [
         (json!({}), false),

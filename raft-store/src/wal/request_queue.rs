@@ -24,8 +24,9 @@ const MAX_QUEUED_BYTES: u64 = 64 << 20;
 const LIGHT_RESERVE_BYTES: u64 = 8 << 20;
 /// While more than this is queued, a heavy partition proposes its next entry only when the writer has taken the earlier ones.
 const SHORT_QUEUE_BYTES: u64 = 4 << 20;
-/// A disk that needs longer for one write is not saturated but faulty. The followers then commit without it.
-const MAX_HEALTHY_WRITE_TIME: Duration = Duration::from_millis(200);
+/// A disk that needs this long for one write is not saturated but faulty. The followers then commit without it.
+/// On a small volume at its limit, a write that commits the file system's journal takes several hundred milliseconds.
+const MAX_HEALTHY_WRITE_TIME: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
 struct QueueState {

@@ -104,6 +104,12 @@ impl WalSpaceBudget {
         Some(WalSpacePermit { bytes, inner: Arc::clone(&self.inner) })
     }
 
+    /// Returns true if [`WalSpaceBudget::acquire`] would wait.
+    #[must_use]
+    pub fn lacks_room_for(&self, bytes: u64) -> bool {
+        !self.queue_fill_level.borrow().accepts(bytes) || self.available() < self.cap_to_limit(bytes) as u64
+    }
+
     /// Returns the number of bytes that can be reserved immediately.
     #[must_use]
     pub fn available(&self) -> u64 {

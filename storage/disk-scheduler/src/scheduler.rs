@@ -1,6 +1,6 @@
 //! Queues the jobs of each user, and starts them as the windows allow.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use crate::capacity::DiskCapacity;
 use crate::usage::{DiskSaturation, DiskUsage};
 use crate::windows::{DiskWindows, MAX_JOBS_PER_CLASS};
-use crate::work::{DiskWork, PerWork};
+use crate::work::{DiskClass, DiskWork, PerWork};
 
 /// A job counts as long once it has transferred this much, like the check of a whole segment.
 const LONG_JOB_BYTES: u64 = 16 << 20;
@@ -37,7 +37,7 @@ struct SchedulerState {
     windows: DiskWindows,
     queues: PerWork<VecDeque<QueuedJob>>,
     limits: PerWork<RateSchedule>,
-    background_share: RateSchedule,
+    shares: BTreeMap<DiskClass, RateSchedule>,
 }
 
 /// Spaces transfers so that they stay within a rate.
@@ -73,8 +73,8 @@ impl DiskScheduler {
     /// Creates a scheduler whose jobs run on `io`.
     #[must_use]
     pub fn new(io: BlockingIoRunner) -> Self {
-        let (queues, limits, background_share) = Default::default();
-        let state = SchedulerState { windows: DiskWindows::new(), queues, limits, background_share };
+        let (queues, limits, shares) = Default::default();
+        let state = SchedulerState { windows: DiskWindows::new(), queues, limits, shares };
         Self { io, state: Arc::new(Mutex::new(state)), turns: Arc::default() }
     }
 
@@ -112,10 +112,11 @@ impl DiskScheduler {
         );
     }
 
-    /// Waits until background `work` may transfer `bytes`: under an upper limit, which all its callers share, and within
-    /// the share of all background work while the WAL has a backlog. Callers hold no lock meanwhile. Cancel safe.
+    /// Waits until `work` may transfer `bytes`: under an upper limit, which all its callers share, and within the share
+    /// of its class while the WAL has a backlog. Callers hold no lock meanwhile. Cancel safe.
     ///
-    /// The windows alone would leave it more than its share, because they cannot be smaller than one request.
+    /// The windows alone would leave it more than its share. They cannot be smaller than one request, and a write of the
+    /// WAL waits for the device several times if its sync commits the file system's journal.
     pub async fn wait_for_limit(&self, work: DiskWork, bytes: u64, bytes_per_second: Option<u64>) {
         match bytes_per_second.map(|rate| self.lock().limits[work as usize].reserve(bytes, rate)) {
             Some(start) => tokio::time::sleep_until(start).await,
@@ -125,10 +126,8 @@ impl DiskScheduler {
         let _turn = self.turns[work as usize].lock().await;
         let start = {
             let state = &mut *self.lock();
-            state
-                .windows
-                .background_bytes_per_second()
-                .map(|rate| state.background_share.reserve(bytes, rate))
+            let rate = state.windows.share_bytes_per_second(work.class());
+            rate.map(|rate| state.shares.entry(work.class()).or_default().reserve(bytes, rate))
         };
         if let Some(start) = start {
             tokio::time::sleep_until(start).await;

@@ -9,7 +9,10 @@ use tokio::time::Instant;
 use crate::capacity::{DiskCapacity, IntervalSample};
 use crate::work::{DiskWork, PerWork};
 
-const INTERVAL: Duration = Duration::from_millis(100);
+const MIN_INTERVAL: Duration = Duration::from_millis(100);
+const MAX_INTERVAL: Duration = Duration::from_secs(2);
+/// A request counts when it completes, so an interval must span several to show the disk's rate.
+const LATENCIES_PER_INTERVAL: u32 = 4;
 /// Rented volumes count a larger transfer as several requests.
 const MAX_BYTES_PER_REQUEST: u64 = 256 << 10;
 /// A disk is reported as saturated if it was at its limit for this much of the recent period.
@@ -95,10 +98,12 @@ impl UsageLedger {
         target_latency: Duration,
     ) -> Option<IntervalSample> {
         let now = Instant::now();
-        let elapsed = Some(now - self.opened_at).filter(|elapsed| *elapsed >= INTERVAL)?;
-        let OpenInterval { mut usage, waited, latency_sums, has_demand } = std::mem::take(&mut self.open);
+        let (sum, squares) = self.open.latency_sums;
+        let latency = Duration::try_from_secs_f64(squares / sum).unwrap_or_default();
+        let interval = (latency * LATENCIES_PER_INTERVAL).clamp(MIN_INTERVAL, MAX_INTERVAL);
+        let elapsed = Some(now - self.opened_at).filter(|elapsed| *elapsed >= interval)?;
+        let OpenInterval { mut usage, waited, has_demand, .. } = std::mem::take(&mut self.open);
         self.opened_at = now;
-        let latency = Duration::try_from_secs_f64(latency_sums.1 / latency_sums.0).unwrap_or_default();
         let mut sample = IntervalSample { elapsed, busy: waited.min(elapsed), latency, ..Default::default() };
         let cost = |usage: &DiskUsage| capacity.cost(usage.bytes, usage.requests);
         let total_cost = usage.iter().map(cost).sum::<f64>().max(f64::MIN_POSITIVE);

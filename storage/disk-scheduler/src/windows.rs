@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use disk::{DeviceRequest, saturating_usize};
+use tokio::time::Instant;
 
 use crate::capacity::{CapacityEstimator, amount_within};
 use crate::usage::UsageLedger;
@@ -21,6 +22,8 @@ const WAL_WRITE_TIME: Duration = Duration::from_millis(16);
 const MIN_WAL_WRITE_BYTES: u64 = 2 << 20;
 /// More than the WAL ever writes at once.
 const MAX_WAL_WRITE_BYTES: u64 = 8 << 20;
+/// The shares stay in force for this long after a backlog. Producers that wait for their responses send in bursts.
+const BACKLOG_MEMORY: Duration = Duration::from_secs(1);
 
 /// What the scheduler knows about the disk, and the jobs that are using it.
 #[derive(Debug)]
@@ -32,6 +35,7 @@ pub(crate) struct DiskWindows {
     pub(crate) long_running: PerWork<usize>,
     /// Whether the WAL has more queued than fits into one write.
     pub(crate) has_wal_backlog: bool,
+    last_wal_backlog: Option<Instant>,
     /// A moving average of the sizes of the WAL's writes.
     wal_write_bytes: u64,
 }
@@ -45,6 +49,7 @@ impl DiskWindows {
             running,
             long_running,
             has_wal_backlog,
+            last_wal_backlog: None,
             wal_write_bytes,
         }
     }
@@ -53,6 +58,7 @@ impl DiskWindows {
         let is_wal = work == DiskWork::Wal;
         if is_wal {
             self.wal_write_bytes = (3 * self.wal_write_bytes + request.bytes) / 4;
+            self.last_wal_backlog = self.has_wal_backlog.then(Instant::now).or(self.last_wal_backlog);
         }
         // The windows of a disk that has become slow shrink to their minimum, and it then shows its new base latency.
         let is_queue_short = self.total_bytes() <= 3 * MIN_REQUEST_BYTES
@@ -71,10 +77,12 @@ impl DiskWindows {
         self.estimator.capacity().bytes_within(WAL_WRITE_TIME).clamp(MIN_WAL_WRITE_BYTES, MAX_WAL_WRITE_BYTES)
     }
 
-    /// Returns the bandwidth of all background work, unless it may use whatever is left.
-    pub(crate) fn background_bytes_per_second(&self) -> Option<u64> {
+    /// Returns the bandwidth of a class, unless it may use whatever is left.
+    pub(crate) fn share_bytes_per_second(&self, class: DiskClass) -> Option<u64> {
         let capacity = self.estimator.capacity().bytes_within(Duration::from_secs(1));
-        self.has_wal_backlog.then(|| capacity * DiskClass::Background.weight() / DiskClass::Wal.weight())
+        let is_contended =
+            self.has_wal_backlog || self.last_wal_backlog.is_some_and(|at| at.elapsed() < BACKLOG_MEMORY);
+        is_contended.then(|| capacity * class.weight() / DiskClass::Wal.weight())
     }
 
     pub(crate) fn can_start(&self, work: DiskWork) -> bool {

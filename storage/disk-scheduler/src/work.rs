@@ -1,7 +1,7 @@
 //! The users of the disk, and their classes.
 
 /// A priority class, highest first.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum DiskClass {
     /// Writes that producers wait for.
     Wal,

@@ -20,7 +20,7 @@ pub(super) fn volume_at_limit(id: u32, broker: &Broker) -> Option<Cause> {
         _ => ("other work", "cluster health"),
     };
     let text = format!(
-        "on broker {id}, the volume is at its limit of {}/s and {} requests/s; the largest user is {user}, with {}%",
+        "on broker {id}, the volume is at its limit, with {}/s in {} requests/s; the largest user is {user}, with {}%",
         format_size(load.bytes_per_second),
         format_count(load.requests_per_second),
         load.largest_user_percent

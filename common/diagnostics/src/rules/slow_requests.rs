@@ -39,7 +39,9 @@ pub(super) fn diagnose_partitions(facts: &Facts, partitions: &BTreeSet<&str>) ->
         findings.causes.extend(cold_reads(topic, &partitions));
         findings.causes.extend(partitions.iter().filter_map(|(name, partition)| hot_key(name, partition)));
     }
-    findings.ruled_out.extend(rule_out_slow_writes(facts, partitions));
+    if facts.brokers.values().all(|broker| broker.saturation.is_none()) {
+        findings.ruled_out.extend(rule_out_slow_writes(facts, partitions));
+    }
     findings
 }
 

@@ -108,16 +108,24 @@ async fn callers_of_one_user_share_its_upper_limit() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn background_work_shares_an_eighth_of_the_disk_while_the_wal_has_a_backlog() {
+async fn replays_and_background_work_keep_to_their_shares_while_the_wal_has_a_backlog() {
     let scheduler = DiskScheduler::new(BlockingIoRunner::inline());
-    for (has_backlog, expected_secs) in [(true, 12), (false, 0)] {
+    let record_write = |has_backlog| {
         scheduler.record_wal_write(DeviceRequest { bytes: 2 << 20, latency: Duration::ZERO }, has_backlog);
+    };
+    let transfer = async |users: [DiskWork; 2], mib: usize| {
         let started = Instant::now();
-        for work in [DiskWork::Scrub, DiskWork::Compaction].repeat(100) {
+        for work in users.repeat(mib / 2) {
             scheduler.wait_for_limit(work, 1 << 20, None).await;
         }
-        assert_eq!(started.elapsed().as_secs(), expected_secs);
-    }
+        started.elapsed().as_secs()
+    };
+    let (background, replay) = ([DiskWork::Scrub, DiskWork::Compaction], [DiskWork::ReadAhead; 2]);
+    record_write(true);
+    assert_eq!(tokio::join!(transfer(background, 200), transfer(replay, 200)), (12, 4));
+    record_write(true);
+    record_write(false);
+    assert_eq!(transfer(background, 200).await, 1, "the shares end a second after the backlog");
 }
 
 #[tokio::test(start_paused = true)]

@@ -167,6 +167,21 @@ async fn slow_writes_without_a_backlog_are_no_saturation() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn estimate_holds_while_long_writes_complete_in_bursts() {
+    let (mut windows, mut lowest) = (DiskWindows::new(), f64::MAX);
+    // Each 600 ms, five small requests and a write of the WAL add up to 4.2 MiB/s.
+    for step in 1..=600 {
+        advance(Duration::from_millis(100)).await;
+        let (work, bytes) =
+            if step % 6 == 0 { (DiskWork::Wal, 2 << 20) } else { (DiskWork::Flush, 100 << 10) };
+        windows.has_wal_backlog = true;
+        windows.record(work, DeviceRequest { bytes, latency: Duration::from_millis(600) });
+        lowest = lowest.min(windows.estimator.capacity().bytes_per_second / MIB);
+    }
+    assert!((3.0..5.0).contains(&lowest), "{lowest}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn estimate_follows_a_device_that_changes() {
     let (mut windows, _) = run_new(GP3, WalLoad::Light, &[DiskWork::Scrub]).await;
     for device in [Device { mib_per_second: 25.0, ..GP3 }, Device { latency_ms: 30.0, ..GP3 }, GP3] {

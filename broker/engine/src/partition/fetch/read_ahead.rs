@@ -102,6 +102,9 @@ impl ReadAhead {
         if (has_waited || stream.as_ref().is_some_and(|stream| stream.chunks.iter().any(is_cold)))
             && let Some(Ok(last)) = batches.last().map(|batch| BatchHeader::parse(batch))
         {
+            if stream.is_some() {
+                self.scheduler.wait_for_limit(DiskWork::ReadAhead, total_bytes(&batches), None).await;
+            }
             self.continue_stream(group, reader, last.next_offset(), stream);
         }
         Ok(batches)
@@ -122,7 +125,7 @@ impl ReadAhead {
         let (reader, cached) = (reader.clone(), self.cached.clone());
         let read = move || {
             let batches = range.read(&reader, false)?.unwrap_or_default();
-            let bytes = batches.iter().map(|batch| batch.len() as u64).sum::<u64>();
+            let bytes = total_bytes(&batches);
             for chunk in reader.chunks_from(range.from, saturating_usize(bytes.div_ceil(SegmentChunk::BYTES)))
             {
                 limit_cache(&cached, chunk.range());
@@ -183,6 +186,10 @@ impl ReadAhead {
         });
         loaded.shared()
     }
+}
+
+fn total_bytes(batches: &BufferBackedBatches) -> u64 {
+    batches.iter().map(|batch| batch.len() as u64).sum()
 }
 
 /// Counts a range that was read from the disk, and evicts the oldest ones. Blocks.
@@ -261,6 +268,19 @@ mod tests {
             next = log.fetch(1, next).await;
         }
         assert!((17 * MIB..19 * MIB).contains(&log.bytes_read_ahead()), "{}", log.bytes_read_ahead());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn replay_keeps_to_its_share_while_the_wal_has_a_backlog() {
+        let (log, started) = (ColdLog::new(64 * MIB), Instant::now());
+        let write = disk::DeviceRequest { bytes: 2 * MIB, latency: Duration::ZERO };
+        log.read_ahead.scheduler.record_wal_write(write, true);
+        let mut next = 0;
+        while next < 50 {
+            next = log.fetch(1, next).await;
+        }
+        // The first two of the five fetches start at once, and the share is three eighths of 125 MiB/s.
+        assert_eq!(started.elapsed().as_millis() / 10, 6);
     }
 
     #[tokio::test(start_paused = true)]

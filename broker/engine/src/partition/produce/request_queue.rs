@@ -29,7 +29,8 @@ pub(crate) const REPLICA_BYTES_MAX: usize = 32 << 20;
 pub(crate) const REPLICA_ITEMS_MAX: usize = 8192;
 /// A request that waits for queue space is rejected once no heavy partition has freed any for this long.
 const BACKPRESSURE_TIMEOUT: Duration = Duration::from_millis(500);
-/// The longest wait while the queues advance. A rejection makes a Kafka client pause all of its partitions.
+/// The longest wait while the queues advance, or for the WAL, which all partitions share.
+/// A rejection makes a Kafka client pause all of its partitions.
 const MAX_BACKPRESSURE_WAIT: Duration = Duration::from_secs(5);
 /// Retry delay suggested to a producer whose request was rejected.
 const RETRY_AFTER_MS: u32 = 200;
@@ -225,8 +226,8 @@ impl ProduceQueue {
         REPLICA_BYTES_MAX - self.replica_budget.available_permits()
     }
 
-    /// Queues the batches of a request in chunks that each fit into one entry. Waits for capacity while
-    /// the broker's queues advance, and otherwise rejects the request.
+    /// Queues the batches of a request in chunks that each fit into one entry. Waits for the WAL, and for
+    /// capacity while the broker's queues advance. Otherwise it rejects the request.
     ///
     /// # Errors
     /// [`ErrorCode::Overloaded`], [`ErrorCode::StorageFull`], [`ErrorCode::Timeout`] or
@@ -240,18 +241,20 @@ impl ProduceQueue {
         guard: Option<KeyGuard>,
     ) -> Result<Vec<ProduceChunkHandle>, ApiError> {
         let give_up_at = deadline.min(Instant::now() + MAX_BACKPRESSURE_WAIT);
+        let bytes = batches.iter().map(|batch| batch.len() as u64).sum();
         // A task that writes to many partitions exhausts Tokio's budget. Its yields must not count as a full queue.
         let admit = tokio::task::coop::unconstrained(self.admit(batches, checksums, acks, deadline, guard));
         let mut admit = std::pin::pin!(admit);
         let completions = || self.broker_budget.heavy_completions.load(Ordering::Relaxed);
         loop {
             let (before, until) = (completions(), give_up_at.min(Instant::now() + BACKPRESSURE_TIMEOUT));
+            let is_stuck = || completions() == before && !self.wal_budget.lacks_room_for(bytes);
             match timeout_at(until, &mut admit).await {
                 Ok(admitted) => return admitted,
                 // Waiting longer would not help: the disk is full.
                 Err(_) if self.wal_budget.is_reduced() => return Err(wal_full_error()),
                 Err(_) if Instant::now() >= deadline => return Err(timeout_error()),
-                Err(_) if until == give_up_at || completions() == before => return Err(overloaded_error()),
+                Err(_) if until == give_up_at || is_stuck() => return Err(overloaded_error()),
                 Err(_) => {}
             }
         }
@@ -440,6 +443,22 @@ mod tests {
         let codes: Vec<_> =
             results.iter().map(|result| result.as_ref().err().map(|error| error.code)).collect();
         assert_eq!(codes, [[None; 17].as_slice(), &[Some(ErrorCode::Overloaded); 3]].concat());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn requests_wait_for_the_wal_but_not_forever() {
+        for (busy_secs, expected) in [(3, None), (6, Some(ErrorCode::Overloaded))] {
+            let (queue, _receiver) = queue();
+            let whole_wal = queue.wal_budget.acquire(u64::MAX).await;
+            let release = async move {
+                tokio::time::sleep(Duration::from_secs(busy_secs)).await;
+                drop(whole_wal);
+            };
+            let deadline = Instant::now() + Duration::from_secs(30);
+            let enqueue =
+                queue.enqueue(vec![Bytes::from_static(b"x")], vec![None], Acks::All, deadline, None);
+            assert_eq!(tokio::join!(enqueue, release).0.err().map(|error| error.code), expected);
+        }
     }
 
     #[tokio::test]

@@ -39,6 +39,8 @@ use crate::runtime::{DiskWork, TaskSubject, format_error_chain};
 
 /// Interval for starting write-back of dirty segments, so that an fsync later has little to do.
 const WRITE_BACK_INTERVAL: Duration = Duration::from_millis(250);
+/// WAL usage above which a flush releases files at once. On a busy disk, each of the next two flushes takes seconds.
+const PROMPT_RELEASE_PERCENT: u64 = 25;
 /// WAL usage above which everything is flushed and purged, including entries that offline followers still
 /// need.
 const WAL_PRESSURE_PERCENT: u64 = 50;
@@ -66,7 +68,7 @@ const FLUSH_CONCURRENCY: usize = 64;
 const CLEANUP_CONCURRENCY: usize = 8;
 /// Timeout for acquiring a replica's file lock. The other replicas wait for the checkpoint meanwhile.
 const FILE_LOCK_TIMEOUT: Duration = Duration::from_millis(100);
-/// The same under WAL pressure. On a saturated disk, one step of background work can take this long.
+/// The same while the WAL is filling up. On a saturated disk, one step of background work can take this long.
 const URGENT_FILE_LOCK_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long to wait for Raft to pick up the flushed state as its snapshot. After a timeout, the next flush
 /// purges the log.
@@ -192,11 +194,12 @@ async fn flush_and_release(
 ) -> Result<(), String> {
     let (wal, active_file) = (&shared.wal, *shared.wal.live_files().end());
     flush_replicas(shared, replicas, scope).await?;
-    if scope != FlushScope::Everything || !needs_wal_space(wal) {
+    let is_urgent = scope == FlushScope::Everything && needs_wal_space(wal);
+    if !is_urgent && !wal_usage_exceeds(wal, PROMPT_RELEASE_PERCENT) {
         return Ok(());
     }
     let is_pinned = || !wal.pressure().oldest_groups.is_empty();
-    let relocate = || wal.relocate_stalled_groups(active_file);
+    let relocate = async || if is_urgent { wal.relocate_stalled_groups(active_file).await } else { Ok(0) };
     match release_purged_files(is_pinned, relocate, || wal.checkpoint(Vec::new())).await {
         // After resource exhaustion, the next flush retries the checkpoint and reports a lasting failure.
         Err(error) if !error.is_resource_exhausted() => {
@@ -334,7 +337,8 @@ pub(crate) async fn flush_replicas(
 ) -> Result<(), String> {
     let under_pressure = scope == FlushScope::Everything;
     shared.dirty.store(0, Ordering::Relaxed);
-    let lock_timeout = if under_pressure { URGENT_FILE_LOCK_TIMEOUT } else { FILE_LOCK_TIMEOUT };
+    let is_wal_filling = under_pressure || wal_usage_exceeds(&shared.wal, PROMPT_RELEASE_PERCENT);
+    let lock_timeout = if is_wal_filling { URGENT_FILE_LOCK_TIMEOUT } else { FILE_LOCK_TIMEOUT };
     let mut flushed = Vec::new();
     let mut flushes = stream::iter(select_replicas(shared, replicas, scope))
         .map(|replica| flush_replica(shared, replica, lock_timeout))

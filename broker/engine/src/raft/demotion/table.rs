@@ -61,10 +61,11 @@ impl PeerPerformance {
         self.round_trip().min(2 * MAX_ROUND_TRIP) + self.report.unwrap_or_default().capped_disk_latency()
     }
 
-    /// Returns true if the peer's disk moves at least half as many bytes as one of this capacity.
-    pub(crate) fn delivers_half_of(&self, capacity: DiskCapacity) -> bool {
+    /// Returns true if the peer's disk moves at least a third of this capacity. Half would be too close to equal volumes,
+    /// because bursts raise the estimate, and the bytes exclude the file system's journal.
+    pub(crate) fn is_comparable_to(&self, capacity: DiskCapacity) -> bool {
         self.report.is_some_and(|report| {
-            f64::from(report.disk_kib_per_second) * 1_024.0 >= capacity.bytes_per_second / 2.0
+            f64::from(report.disk_kib_per_second) * 1_024.0 >= capacity.bytes_per_second / 3.0
         })
     }
 

@@ -234,7 +234,7 @@ impl SharedPeerContext {
     pub(crate) fn is_worth_waiting_for(&self, follower: BrokerId) -> bool {
         let capacity = self.wal_witness.local_wal().map(|wal| wal.disk_scheduler().capacity());
         !self.is_demoted_or_worse(follower)
-            && capacity.is_some_and(|capacity| self.performance.peer(follower).delivers_half_of(capacity))
+            && capacity.is_some_and(|capacity| self.performance.peer(follower).is_comparable_to(capacity))
     }
 
     pub(crate) fn supports_link_reports(&self) -> bool {

@@ -4,7 +4,7 @@
 //! needs a snapshot, which is even more work. Each partition instead runs up a *debt* with such a follower: the bytes
 //! that it has proposed, less most of those that the follower has acknowledged. A light partition never owes much.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard};
 use std::task::{Context, Poll, Waker};
@@ -24,6 +24,8 @@ const TOTAL_DEBT_BYTES: u64 = 4 << 20;
 const REPAID_PERCENT: u64 = 75;
 /// A follower that has been silent for this long holds nobody up (I18).
 const MAX_SILENCE: Duration = Duration::from_secs(1);
+/// The same for one group, while the follower acknowledges others. The heaviest groups wait longest in its queue.
+const MAX_GROUP_SILENCE: Duration = Duration::from_secs(5);
 
 /// The debts of the groups that this broker leads.
 #[derive(Debug, Default)]
@@ -49,6 +51,14 @@ struct FollowerDebt {
 impl DebtTable {
     fn max_debt_bytes(&self) -> u64 {
         (TOTAL_DEBT_BYTES / self.debts.len().max(1) as u64).max(LIGHT_WRITER_BYTES)
+    }
+
+    fn drop_silent_debts(&mut self, now: Instant) {
+        let recent = self.debts.iter().filter(|(_, debt)| now - debt.acknowledged_at < MAX_SILENCE);
+        let responsive: BTreeSet<_> = recent.map(|((_, follower), _)| *follower).collect();
+        self.debts.retain(|(_, follower), debt| {
+            responsive.contains(follower) && now - debt.acknowledged_at < MAX_GROUP_SILENCE
+        });
     }
 
     fn of_group(&mut self, group: u64) -> impl Iterator<Item = &mut FollowerDebt> {
@@ -102,7 +112,7 @@ impl FollowerPacing {
         let now = Instant::now();
         if table.expired_at.is_none_or(|at| now - at >= MAX_SILENCE / 10) {
             table.expired_at = Some(now);
-            table.debts.retain(|_, debt| now - debt.acknowledged_at < MAX_SILENCE);
+            table.drop_silent_debts(now);
             self.has_debts.store(!table.debts.is_empty(), Ordering::Relaxed);
         }
         Some(table)
@@ -133,6 +143,18 @@ mod tests {
             assert!(has_room(&pacing, 2));
         }
         assert_eq!(proposed, 77);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn partition_keeps_waiting_while_the_follower_serves_others_but_not_forever() {
+        let (pacing, started) = (FollowerPacing::default(), Instant::now());
+        pacing.record_acknowledgement(1, FOLLOWER, None);
+        pacing.record_proposal(1, 5 * MIB);
+        while !has_room(&pacing, 1) && started.elapsed() < 2 * MAX_GROUP_SILENCE {
+            tokio::time::advance(MAX_SILENCE / 2).await;
+            pacing.record_acknowledgement(2, FOLLOWER, None);
+        }
+        assert_eq!(started.elapsed(), MAX_GROUP_SILENCE);
     }
 
     #[tokio::test(start_paused = true)]
