@@ -125,7 +125,7 @@ fn slow_writes_are_not_ruled_out_while_a_volume_is_at_its_limit() {
             "facts": 1,
             "time_ms": NOW_MS,
             "brokers": {"1": {"saturation": saturation}},
-            "partitions": {"orders/0": {"leader": 1, "writes": {"entries": 10, "done_us": 2_000_000}}},
+            "partitions": {"orders/0": {"leader": 1, "writes": {"entries": 10, "batches": 9000, "done_us": 9000}}},
         });
         let diagnosis = explain(&Facts::from_json(&facts.to_string()).unwrap(), &parse_subject("cluster"));
         assert_eq!(diagnosis.ruled_out.iter().any(|text| text.contains("slow writes")), expected, "{facts}");

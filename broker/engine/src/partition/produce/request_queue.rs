@@ -449,7 +449,7 @@ mod tests {
     async fn requests_wait_for_the_wal_but_not_forever() {
         for (busy_secs, expected) in [(3, None), (6, Some(ErrorCode::Overloaded))] {
             let (queue, _receiver) = queue();
-            let whole_wal = queue.wal_budget.acquire(u64::MAX).await;
+            let whole_wal = queue.wal_budget.acquire(queue.wal_budget.available()).await;
             let release = async move {
                 tokio::time::sleep(Duration::from_secs(busy_secs)).await;
                 drop(whole_wal);

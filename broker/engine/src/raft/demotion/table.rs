@@ -43,6 +43,7 @@ pub(crate) struct PeerPerformance {
     heartbeats_since_reply: u32,
     /// When a heartbeat was sent whose reply is still missing.
     reply_due_since: Option<Instant>,
+    reported_at: Option<Instant>,
 }
 
 impl PeerPerformance {
@@ -51,9 +52,13 @@ impl PeerPerformance {
         self.latest_round_trips[0].max(self.latest_round_trips[1])
     }
 
-    /// Returns how long a reply has been missing. A link that drops heartbeats yields no round trip.
+    /// Returns how long a reply had been missing at the peer's latest report. A link that drops heartbeats yields no round
+    /// trip. The time since does not count: the peer may have stalled, and its report would still say that it is fast.
     pub(super) fn reply_delay(&self) -> Duration {
-        self.reply_due_since.map_or(Duration::ZERO, |since| since.elapsed())
+        let times = self.reported_at.zip(self.reply_due_since);
+        times.map_or(Duration::ZERO, |(reported_at, due_since)| {
+            reported_at.saturating_duration_since(due_since)
+        })
     }
 
     /// Returns how long the peer takes to store a message and respond. Outliers are capped.
@@ -114,7 +119,10 @@ impl PerformanceTable {
 
     /// Stores the report in a peer's heartbeat. Returns true if the peer accepts another share of its leaderships.
     pub(crate) fn record_report(&self, broker: BrokerId, report: Option<PerformanceReport>) -> bool {
-        let previous = std::mem::replace(&mut locked(&self.peers).entry(broker).or_default().report, report);
+        let mut peers = locked(&self.peers);
+        let peer = peers.entry(broker).or_default();
+        peer.reported_at = Some(Instant::now());
+        let previous = std::mem::replace(&mut peer.report, report);
         previous.unwrap_or_default().leadership_percent != report.unwrap_or_default().leadership_percent
     }
 
@@ -139,5 +147,21 @@ impl PerformanceTable {
 
     pub(crate) fn remove_peer(&self, broker: BrokerId) {
         locked(&self.peers).remove(&broker);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn missing_reply_counts_only_while_the_peer_keeps_reporting() {
+        let (table, peer, pause) = (PerformanceTable::default(), BrokerId(2), Duration::from_secs(5));
+        table.record_report(peer, Some(PerformanceReport::default()));
+        (0..HEARTBEATS_PER_REPLY).for_each(|_| table.record_sent_heartbeat(peer));
+        tokio::time::advance(pause).await;
+        assert_eq!(table.peer(peer).reply_delay(), Duration::ZERO);
+        table.record_report(peer, Some(PerformanceReport::default()));
+        assert_eq!(table.peer(peer).reply_delay(), pause);
     }
 }
