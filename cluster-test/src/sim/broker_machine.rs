@@ -348,7 +348,11 @@ impl SimBrokerMachine {
         let seed = self.context.plan.derive_seed(u64::from(self.id), boot_number);
         let device_tasks = self.disk_pause.task_scope(fatal.clone());
         let latency = Random::from_seed(seed ^ 0x10);
-        let (pause, speed) = (self.disk_pause.clone(), self.context.plan.disk_speed);
+        let (pause, mut speed) = (self.disk_pause.clone(), self.context.plan.disk_speed);
+        if self.state().has_liveness_settings {
+            // That phase requires the same latency at sixteen times the load, which would saturate healthy disks.
+            speed.bytes_per_second = None;
+        }
         let io = disk_latency::create_io(device_tasks, pause, self.disk.clone(), latency, speed);
         let env = Env {
             disk: Arc::new(self.disk.clone()),
