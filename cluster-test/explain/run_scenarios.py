@@ -27,9 +27,10 @@ TIMEOUT_S = 150
 
 
 def top_cause(explanation: dict[str, list[dict[str, str]]], expected: str) -> str:
-    """Return the code of the highest-ranked cause. An unexpected slow or busy disk is the machine's, and ignored."""
+    """Return the code of the top cause. An unexpected slow or busy disk is the machine's, and ignored."""
     codes = (cause["code"] for cause in explanation["causes"])
-    return next((code for code in codes if code == expected or code not in ("slow-disk", "volume-at-limit")), "none")
+    ignored = {"slow-disk", "volume-at-limit"} - {expected}
+    return next((code for code in codes if code not in ignored), "none")
 
 
 def explain_from_bundle(cluster: Cluster, name: str, subject: tuple[str, ...], save_dir: Path | None) -> str:
