@@ -6,6 +6,7 @@
 
 mod capacity;
 mod scheduler;
+mod shares;
 mod usage;
 mod windows;
 mod work;

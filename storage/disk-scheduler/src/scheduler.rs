@@ -12,12 +12,15 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use crate::capacity::DiskCapacity;
+use crate::shares::ShareDebts;
 use crate::usage::{DiskSaturation, DiskUsage};
 use crate::windows::{DiskWindows, MAX_JOBS_PER_CLASS};
 use crate::work::{DiskClass, DiskWork, PerWork};
 
 /// A job counts as long once it has transferred this much, like the check of a whole segment.
 const LONG_JOB_BYTES: u64 = 16 << 20;
+/// How often a user that waits for its share checks whether the estimate has risen or the WAL's backlog has ended.
+const SHARE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Must not panic.
 type QueuedJob = Box<dyn FnOnce(Arc<dyn JobPacing>) + Send>;
@@ -29,7 +32,7 @@ type QueuedJob = Box<dyn FnOnce(Arc<dyn JobPacing>) + Send>;
 pub struct DiskScheduler {
     io: BlockingIoRunner,
     state: Arc<Mutex<SchedulerState>>,
-    /// The callers of one user wait in turn, so that many of them take no more of a shared rate than one.
+    /// The callers of one user wait in turn, so that none of them starves.
     turns: Arc<PerWork<tokio::sync::Mutex<()>>>,
 }
 
@@ -37,7 +40,7 @@ struct SchedulerState {
     windows: DiskWindows,
     queues: PerWork<VecDeque<QueuedJob>>,
     limits: PerWork<RateSchedule>,
-    shares: BTreeMap<DiskClass, RateSchedule>,
+    shares: BTreeMap<DiskClass, ShareDebts>,
 }
 
 /// Spaces transfers so that they stay within a rate.
@@ -124,13 +127,9 @@ impl DiskScheduler {
             None => tokio::task::yield_now().await,
         }
         let _turn = self.turns[work as usize].lock().await;
-        let start = {
-            let state = &mut *self.lock();
-            let rate = state.windows.share_bytes_per_second(work.class());
-            rate.map(|rate| state.shares.entry(work.class()).or_default().reserve(bytes, rate))
-        };
-        if let Some(start) = start {
-            tokio::time::sleep_until(start).await;
+        loop {
+            let Err(wait) = self.lock().try_grant_share(work, bytes) else { return };
+            tokio::time::sleep(wait.min(SHARE_CHECK_INTERVAL)).await;
         }
     }
 
@@ -199,6 +198,14 @@ impl DiskScheduler {
 }
 
 impl SchedulerState {
+    fn try_grant_share(&mut self, work: DiskWork, bytes: u64) -> Result<(), Duration> {
+        let Some(rate) = self.windows.share_bytes_per_second(work.class()) else {
+            self.shares.clear();
+            return Ok(());
+        };
+        self.shares.entry(work.class()).or_default().try_grant(work, bytes, rate)
+    }
+
     /// Within a class, the user with the fewest running jobs goes first.
     fn take_next_job(&mut self) -> Option<(DiskWork, QueuedJob)> {
         let is_ready =

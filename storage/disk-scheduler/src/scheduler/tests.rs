@@ -140,3 +140,33 @@ async fn many_callers_of_one_user_do_not_crowd_out_another() {
     let (_, waited) = tokio::join!(biased; futures::future::join_all(uploads), copy);
     assert!(waited < Duration::from_secs(1), "{waited:?}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn users_of_a_class_get_equal_bandwidth_whatever_the_size_of_their_jobs() {
+    let (scheduler, started) = (DiskScheduler::new(BlockingIoRunner::inline()), Instant::now());
+    scheduler.record_wal_write(DeviceRequest { bytes: 2 << 20, latency: Duration::ZERO }, true);
+    let transfer = async |work, job_mib: u64| {
+        let mut mib = 0;
+        while started.elapsed() < Duration::from_secs(60) {
+            scheduler.wait_for_limit(work, job_mib << 20, None).await;
+            mib += job_mib;
+        }
+        mib
+    };
+    let (scrub, copy) = tokio::join!(transfer(DiskWork::Scrub, 16), transfer(DiskWork::ReplicaCopy, 1));
+    // Half of an eighth of 125 MiB/s is 469 MiB per minute.
+    assert!((450..510).contains(&scrub) && (450..510).contains(&copy), "{scrub} and {copy} MiB");
+}
+
+#[tokio::test(start_paused = true)]
+async fn wait_for_a_share_ends_with_the_backlog_of_the_wal() {
+    let (scheduler, started) = (DiskScheduler::new(BlockingIoRunner::inline()), Instant::now());
+    let write = DeviceRequest { bytes: 2 << 20, latency: Duration::ZERO };
+    scheduler.record_wal_write(write, true);
+    scheduler.wait_for_limit(DiskWork::Scrub, 1 << 30, None).await;
+    tokio::join!(biased; scheduler.wait_for_limit(DiskWork::Scrub, 1, None), async {
+        tokio::time::sleep(Duration::from_secs(3)).await;
+        scheduler.record_wal_write(write, false);
+    });
+    assert_eq!(started.elapsed().as_secs(), 3);
+}
