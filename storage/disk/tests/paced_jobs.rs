@@ -67,9 +67,26 @@ fn cold_read_is_split_and_returns_the_same_bytes() {
     assert!(!file.read_nowait(&mut buffer[..content.len()], 0).unwrap());
     let requests = requests_of(|| assert_eq!(file.read_at(&mut buffer, 5).unwrap(), content.len() - 5));
     assert_eq!(buffer[..content.len() - 5], content[5..]);
-    // A fast device can answer before the read has to wait.
-    assert!(requests.len() <= 5 && requests.iter().all(|bytes| *bytes <= REQUEST_BYTES), "{requests:?}");
+    // A fast device can answer before the read has to wait. Its bytes then count toward a later request.
+    assert!(requests.len() <= 5 && requests.iter().sum::<usize>() < 5 * REQUEST_BYTES, "{requests:?}");
     if file.read_nowait(&mut buffer[..content.len()], 0).unwrap() {
         assert_eq!(requests_of(|| file.read_exact_at(&mut buffer[..content.len()], 0).unwrap()), []);
     }
+}
+
+#[test]
+fn sequential_reads_report_what_the_kernel_reads_ahead() {
+    const FILE_BYTES: usize = 32 << 20;
+    let (dir, file) = create_file();
+    file.write_at(&vec![7; FILE_BYTES], 0).and_then(|()| file.sync_data()).unwrap();
+    file.release_cache(0, FILE_BYTES as u64).unwrap();
+    let (file, mut buffer) =
+        (OsDisk::new().open(&dir.path().join("file"), OpenOptions::default()).unwrap(), vec![0; 16 << 10]);
+    let requests = requests_of(|| {
+        (0..FILE_BYTES as u64)
+            .step_by(buffer.len())
+            .for_each(|at| file.read_exact_at(&mut buffer, at).unwrap());
+    });
+    let reported: usize = requests.iter().sum();
+    assert!((FILE_BYTES * 3 / 4..FILE_BYTES * 5 / 4).contains(&reported), "{reported}");
 }

@@ -1,5 +1,6 @@
 //! `OsFile`: the implementation of `DiskFile` on a file descriptor.
 
+use std::cell::Cell;
 use std::io::{self, ErrorKind, IoSlice, IoSliceMut};
 use std::num::NonZeroU64;
 use std::os::unix::fs::FileExt;
@@ -28,6 +29,13 @@ const _: () =
 /// Since Linux 6.12, a read that may not wait still sends its request to the device, past any scheduler. A read above
 /// this size therefore asks the page cache first.
 const MAX_UNCHECKED_READ_BYTES: usize = 16 << 10;
+/// A job that stays behind the kernel's read-ahead never waits, and reports its reads in parts of this size.
+const MAX_UNREPORTED_BYTES: u64 = 1 << 20;
+
+thread_local! {
+    /// What the kernel has read ahead since this thread last waited. Reported without a wait, it would look like a fast request.
+    static UNREPORTED_BYTES: Cell<u64> = const { Cell::new(0) };
+}
 
 #[derive(Debug)]
 pub(super) struct OsFile {
@@ -41,17 +49,24 @@ impl OsFile {
         Self { descriptor: Arc::new(FileDescriptor::new(file)), path: path.to_path_buf(), direct }
     }
 
-    /// Reads one request at a time, and reports those that the page cache does not serve.
+    /// Reads one request at a time, and reports what the device has to read for it.
     fn read_paced(&self, buf: &mut [u8], offset: u64, pacing: &dyn JobPacing) -> Result<usize> {
         let mut done = 0;
         while done < buf.len() {
             let (end, started) = (done + next_request_len(pacing, buf.len() - done), Instant::now());
+            let requested_before = page_cache::bytes_read_by_thread();
             if !self.direct {
                 done += self.read_cached(&mut buf[done..end], offset + done as u64)?;
             }
             let read = self.read_blocking(&mut buf[done..end], offset + done as u64)?;
-            if read > 0 {
-                pacing.record(DeviceRequest { bytes: read as u64, latency: started.elapsed() });
+            let bytes = match page_cache::bytes_read_by_thread() {
+                0 => read as u64,
+                requested => requested - requested_before + UNREPORTED_BYTES.take(),
+            };
+            if read > 0 || bytes >= MAX_UNREPORTED_BYTES {
+                pacing.record(DeviceRequest { bytes, latency: started.elapsed() });
+            } else {
+                UNREPORTED_BYTES.set(bytes);
             }
             done += read;
             if done < end {
