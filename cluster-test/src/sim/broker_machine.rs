@@ -353,10 +353,11 @@ impl SimBrokerMachine {
             // That phase requires the same latency at sixteen times the load, which would saturate healthy disks.
             speed.bytes_per_second = None;
         }
-        let io = disk_latency::create_io(device_tasks, pause, self.disk.clone(), latency, speed);
+        let (io, scheduled_io) =
+            disk_latency::create_io(device_tasks, pause, self.disk.clone(), latency, speed);
         let env = Env {
             disk: Arc::new(self.disk.clone()),
-            disk_scheduler: engine::runtime::DiskScheduler::new(io.clone()),
+            disk_scheduler: engine::runtime::DiskScheduler::new(scheduled_io),
             io,
             net: Arc::new(SimNet(self.firewall.clone())),
             clock: self.wall_clock(),

@@ -98,6 +98,8 @@ pub struct DiskStats {
     pub bytes_written: u64,
     /// Bytes that were synced, or read by calls that may wait for the device.
     pub transferred_bytes: u64,
+    /// The size into which the latest scheduled job had to split its transfers.
+    pub max_request_bytes: u64,
     /// Number of file syncs.
     pub syncs: u64,
     /// Number of directory syncs.

@@ -60,6 +60,8 @@ impl FaultyFile {
     fn record_transfer(&self, bytes: u64) {
         self.shared.state().plan.stats.transferred_bytes += bytes;
         if let Some(pacing) = current_pacing() {
+            let max_request_bytes = pacing.max_request_bytes();
+            self.shared.state().plan.stats.max_request_bytes = max_request_bytes;
             pacing.record(DeviceRequest { bytes, latency: Duration::ZERO });
         }
     }
