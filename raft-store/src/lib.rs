@@ -33,10 +33,10 @@ pub use types::{
     Payload, ReplicaHostBroker, ReplicaId, StoredMembership, SupportedRaftTypeConfig, Vote,
 };
 pub use wal::{
-    CheckpointReport, DirectIoMode, EntryLocation, GroupLogSpec, LIGHT_WRITER_BYTES, RecoveredGroup,
-    RecoveryReport, Wal, WalConfig, WalError, WalPressure, WalRecoveryResult, WalSpaceBudget, WalSpacePermit,
-    WalThread, WalWriter, WriteLatencySample, WriterStepOutcome, WriterStepWaitMode, drive_in_task,
-    drive_in_thread,
+    CheckpointReport, DirectIoMode, EntryLocation, GroupLogSpec, LIGHT_WRITER_BYTES, ProposalWindowPermit,
+    RecoveredGroup, RecoveryReport, Wal, WalConfig, WalError, WalPressure, WalRecoveryResult, WalSpaceBudget,
+    WalSpacePermit, WalThread, WalWriter, WriteLatencySample, WriterStepOutcome, WriterStepWaitMode,
+    drive_in_task, drive_in_thread,
 };
 pub use wal_event_observer::{
     CheckpointedReplica, GroupReplicaId, RecoveredEntry, WalEvent, WalEventObserver,

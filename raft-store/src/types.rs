@@ -11,6 +11,8 @@ use openraft::impls::leader_id_std;
 use openraft::vote::RaftLeaderId;
 use tokio::sync::oneshot;
 
+use crate::ProposalWindowPermit;
+
 /// The ID of one replica of a Raft group, used as openraft's node ID. It is unique in the cluster and never
 /// reused (I4).
 pub type ReplicaId = u64;
@@ -134,21 +136,27 @@ impl fmt::Display for EntryData {
 /// fires it after the `fdatasync` that covers the entry. If the entry is never written, the receiver sees a
 /// closed channel.
 pub struct LocalDurabilityNotifier {
-    sender: Mutex<Option<oneshot::Sender<LogPosition>>>,
+    pending: Mutex<Option<(oneshot::Sender<LogPosition>, ProposalWindowPermit)>>,
 }
 
 impl LocalDurabilityNotifier {
     /// Creates a token and the receiver that gets the entry's position once it is durable.
     #[must_use]
     pub fn new() -> (Arc<Self>, oneshot::Receiver<LogPosition>) {
+        Self::holding(ProposalWindowPermit::default())
+    }
+
+    /// Like [`LocalDurabilityNotifier::new`]. The token holds `permit` until the entry is durable or discarded.
+    #[must_use]
+    pub fn holding(permit: ProposalWindowPermit) -> (Arc<Self>, oneshot::Receiver<LogPosition>) {
         let (sender, receiver) = oneshot::channel();
-        (Arc::new(Self { sender: Mutex::new(Some(sender)) }), receiver)
+        (Arc::new(Self { pending: Mutex::new(Some((sender, permit))) }), receiver)
     }
 
     /// Notifies the receiver. Called by the WAL; only the first call has an effect.
     pub fn fire(&self, position: LogPosition) {
-        let sender = locked(&self.sender).take();
-        if let Some(sender) = sender {
+        let pending = locked(&self.pending).take();
+        if let Some((sender, _permit)) = pending {
             // The receiver may have been dropped, which is not an error.
             let _ = sender.send(position);
         }

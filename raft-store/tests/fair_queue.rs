@@ -9,7 +9,11 @@ use disk::faulty::FaultyDisk;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use openraft::storage::{IOFlushed, RaftLogStorage};
-use raft_store::{Wal, WalConfig, WalWriter, WriterStepOutcome, WriterStepWaitMode};
+use raft_store::{
+    EntryData, LocalDurabilityNotifier, Payload, ProposalWindowPermit, Wal, WalConfig, WalWriter,
+    WriterStepOutcome, WriterStepWaitMode,
+};
+use tokio::time::Instant;
 
 use crate::common::{TestLog, entry, group_spec, open, small_config};
 use crate::sim::ROOT;
@@ -42,6 +46,16 @@ impl SteppedWal {
             log.append([entry(1, *index, &vec![0; bytes])], IOFlushed::noop()).await.unwrap();
             *index += 1;
         }
+    }
+
+    async fn propose(&mut self, group: u8, bytes: usize, permit: ProposalWindowPermit) {
+        let mut log: TestLog = self.wal.log(group.into(), 100 + u64::from(group)).unwrap();
+        let (index, token) =
+            (&mut self.appended[usize::from(group)], LocalDurabilityNotifier::holding(permit).0);
+        let mut entry = entry(1, *index, &[]);
+        entry.payload = Payload::Normal(EntryData::with_token(vec![0; bytes].into(), token));
+        log.append([entry], IOFlushed::noop()).await.unwrap();
+        *index += 1;
     }
 
     /// Returns the size of the write.
@@ -141,4 +155,52 @@ async fn writes_that_a_checkpoint_waits_for_do_not_shrink() {
     let mut checkpoint = Box::pin(handle.checkpoint(Vec::new()));
     assert!((&mut checkpoint).now_or_never().is_none());
     assert!(wal.write() > 1 << 20);
+}
+
+#[tokio::test(start_paused = true)]
+async fn proposals_wait_in_order_until_earlier_ones_are_written() {
+    let mut wal = SteppedWal::new(1 << 30).await;
+    let handle = wal.wal.clone();
+    let mut proposed = 0;
+    while let Some(mut permit) = handle.reserve_proposal(1 << 20).now_or_never().filter(|_| proposed < 200) {
+        permit.shrink_to(BULK_ENTRY_BYTES);
+        wal.propose(1, BULK_ENTRY_BYTES, permit).await;
+        proposed += 1;
+    }
+    assert_eq!(proposed, 125, "the window is 32 MiB, and the next entry may need 1 MiB of it");
+    let mut large = Box::pin(handle.reserve_proposal(1 << 20));
+    let mut small = Box::pin(handle.reserve_proposal(100 << 10));
+    for _ in 0..3 {
+        assert!((&mut large).now_or_never().is_none() && (&mut small).now_or_never().is_none());
+        tokio::time::advance(Duration::from_millis(200)).await;
+    }
+    wal.write();
+    assert!(large.now_or_never().is_some() && small.now_or_never().is_some());
+}
+
+#[tokio::test(start_paused = true)]
+async fn proposals_wait_neither_for_a_hung_disk_nor_behind_entries_that_do_not_reach_it() {
+    let mut wal = SteppedWal::new(1 << 30).await;
+    let (handle, started) = (wal.wal.clone(), Instant::now());
+    let whole_window = handle.reserve_proposal(64 << 20).await;
+    handle.reserve_proposal(1 << 20).await;
+    assert_eq!(started.elapsed(), Duration::from_millis(100));
+
+    wal.propose(1, 5 << 20, whole_window).await;
+    let started = Instant::now();
+    for _ in 0..10 {
+        handle.reserve_proposal(1 << 20).await;
+        assert_eq!(started.elapsed(), Duration::from_secs(1));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn appends_of_peers_keep_producers_out_of_a_full_queue_only_if_the_disk_is_slow() {
+    let mut wal = SteppedWal::new(1 << 30).await;
+    let (peers, producers) = (wal.wal.budget().clone(), wal.wal.budget().for_producers());
+    wal.append(1, 70, 1 << 20).await;
+    assert!(peers.lacks_room_for(1 << 20) && producers.acquire(1 << 20).now_or_never().is_some());
+    tokio::time::advance(Duration::from_secs(1)).await;
+    wal.append(2, 1, 1 << 20).await;
+    assert!(producers.acquire(1 << 20).now_or_never().is_none() && !producers.lacks_room_for(1_000));
 }

@@ -33,6 +33,7 @@ pub(crate) mod frame_scanner;
 mod group_commit_policy;
 mod group_replay;
 pub(crate) mod group_state;
+mod proposal_window;
 mod recovery;
 mod recovery_result;
 mod replay;
@@ -65,6 +66,7 @@ use crate::types::SupportedRaftTypeConfig;
 pub use config::{DirectIoMode, WalConfig};
 pub use error::WalError;
 pub use fair_queue::LIGHT_WRITER_BYTES;
+pub use proposal_window::ProposalWindowPermit;
 pub use recovery_result::{RecoveredGroup, RecoveryReport, WalRecoveryResult};
 pub use request_queue::WriteLatencySample;
 pub use retained_checkpoints::CheckpointReport;
@@ -169,6 +171,7 @@ impl Wal {
             budget: WalSpaceBudget::new(config.max_outstanding_bytes - config.reserved_bytes)
                 .with_queue_limit(queue.fill_level.subscribe()),
             queue,
+            proposal_window: proposal_window::ProposalWindow::default(),
             metrics: WalMetrics::default(),
             cached_bytes: AtomicU64::new(0),
             failed: watch::Sender::new(None),

@@ -17,8 +17,8 @@ use super::fair_queue::FairQueue;
 use super::request::{WalOp, WalRequest};
 use super::space_budget::QueueFillLevel;
 
-/// Producers and peers wait while more bytes than this are queued. A leader's entries commit without its own disk,
-/// so nothing else would bound the queue of a slow or hung disk.
+/// Peers wait while more bytes than this are queued, and so do producers if the disk is slow or hangs. A leader's entries
+/// then commit without its own disk, so nothing else would bound the queue.
 const MAX_QUEUED_BYTES: u64 = 64 << 20;
 /// Beyond that, small requests are still accepted until they add up to this much.
 const LIGHT_RESERVE_BYTES: u64 = 8 << 20;
@@ -55,10 +55,11 @@ struct QueueState {
 
 impl QueueState {
     fn is_saturated(&self) -> bool {
-        self.requests.bytes() > SHORT_QUEUE_BYTES
-            && self
-                .pending_since
-                .is_some_and(|since| since.elapsed().max(self.last_write) < MAX_HEALTHY_WRITE_TIME)
+        self.requests.bytes() > SHORT_QUEUE_BYTES && !self.is_slow()
+    }
+
+    fn is_slow(&self) -> bool {
+        self.pending_since.is_some_and(|since| since.elapsed().max(self.last_write) >= MAX_HEALTHY_WRITE_TIME)
     }
 
     fn add_pending_latency(&mut self) {
@@ -173,10 +174,9 @@ impl RequestQueue {
     fn update_fill_level(&self, state: &mut QueueState) {
         let level = match state.requests.bytes() {
             ..=MAX_QUEUED_BYTES => QueueFillLevel::Open,
-            _ if state.requests.small_request_bytes() <= LIGHT_RESERVE_BYTES => {
-                QueueFillLevel::OpenForLightWriters
-            }
-            _ => QueueFillLevel::Full,
+            _ if state.requests.small_request_bytes() > LIGHT_RESERVE_BYTES => QueueFillLevel::Full,
+            _ if state.is_slow() => QueueFillLevel::OpenForLightWriters,
+            _ => QueueFillLevel::OpenForProducers,
         };
         if std::mem::replace(&mut state.fill_level, level) != level {
             self.fill_level.send_replace(level);
@@ -275,6 +275,11 @@ impl RequestQueue {
 
     pub(crate) fn is_saturated(&self) -> bool {
         self.lock().is_saturated()
+    }
+
+    /// Returns true if a write is pending, and it or the previous one has taken longer than on any healthy disk.
+    pub(crate) fn is_slow(&self) -> bool {
+        self.lock().is_slow()
     }
 
     pub(crate) fn has_checkpoint_request(&self) -> bool {

@@ -13,6 +13,7 @@ use super::config::WalConfig;
 use super::error::WalError;
 use super::file_manager::{self, WalFiles};
 use super::group_state::WalGroup;
+use super::proposal_window::ProposalWindow;
 use super::request::{CompletionNotifier, WalOp, WalRequest};
 use super::request_queue::RequestQueue;
 use super::retained_checkpoints::RetainedCheckpoints;
@@ -31,6 +32,7 @@ pub(crate) struct WalShared {
     pub(crate) scheduler: DiskScheduler,
     pub(crate) config: WalConfig,
     pub(crate) queue: RequestQueue,
+    pub(super) proposal_window: ProposalWindow,
     pub(crate) files: WalFiles,
     pub(crate) budget: WalSpaceBudget,
     pub(crate) metrics: WalMetrics,

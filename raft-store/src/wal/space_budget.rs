@@ -21,6 +21,7 @@ pub struct WalSpaceBudget {
     /// The configured limit, which applies while the disk has enough space.
     configured_limit: usize,
     queue_fill_level: watch::Receiver<QueueFillLevel>,
+    is_for_producers: bool,
 }
 
 /// Who may add to the queue of the WAL writer.
@@ -28,13 +29,20 @@ pub struct WalSpaceBudget {
 pub(crate) enum QueueFillLevel {
     #[default]
     Open,
+    /// Also open for light writers. The large entries of producers wait later, for the proposal window.
+    OpenForProducers,
     OpenForLightWriters,
     Full,
 }
 
 impl QueueFillLevel {
-    fn accepts(self, bytes: u64) -> bool {
-        self == Self::Open || self == Self::OpenForLightWriters && bytes <= LIGHT_WRITER_BYTES
+    fn accepts(self, bytes: u64, is_producer: bool) -> bool {
+        match self {
+            Self::Open => true,
+            Self::OpenForProducers if is_producer => true,
+            Self::OpenForProducers | Self::OpenForLightWriters => bytes <= LIGHT_WRITER_BYTES,
+            Self::Full => false,
+        }
     }
 }
 
@@ -68,7 +76,14 @@ impl WalSpaceBudget {
         let limit = clamp_bytes(limit);
         let usage = BudgetUsage { limit, used: 0, deficit: 0 };
         let inner = Arc::new(BudgetState { free: Semaphore::new(limit), usage: Mutex::new(usage) });
-        Self { inner, configured_limit: limit, queue_fill_level: watch::channel(QueueFillLevel::Open).1 }
+        let queue_fill_level = watch::channel(QueueFillLevel::Open).1;
+        Self { inner, configured_limit: limit, queue_fill_level, is_for_producers: false }
+    }
+
+    /// Returns the same budget for writers that also call [`Wal::reserve_proposal`](super::Wal::reserve_proposal).
+    #[must_use]
+    pub fn for_producers(&self) -> Self {
+        Self { is_for_producers: true, ..self.clone() }
     }
 
     /// Makes [`WalSpaceBudget::acquire`] also wait while the queue of the WAL writer is full.
@@ -82,9 +97,10 @@ impl WalSpaceBudget {
     /// # Cancel safety
     /// Dropping the future reserves nothing.
     pub async fn acquire(&self, bytes: u64) -> WalSpacePermit {
-        if !self.queue_fill_level.borrow().accepts(bytes) {
+        let accepts = |level: &QueueFillLevel| level.accepts(bytes, self.is_for_producers);
+        if !accepts(&self.queue_fill_level.borrow()) {
             // This fails only if the WAL is gone, which the caller's write then reports.
-            drop(self.queue_fill_level.clone().wait_for(|level| level.accepts(bytes)).await);
+            drop(self.queue_fill_level.clone().wait_for(accepts).await);
         }
         let bytes = self.cap_to_limit(bytes);
         // The semaphore is never closed, so this cannot fail. If it did, an empty permit would be the correct
@@ -107,7 +123,8 @@ impl WalSpaceBudget {
     /// Returns true if [`WalSpaceBudget::acquire`] would wait.
     #[must_use]
     pub fn lacks_room_for(&self, bytes: u64) -> bool {
-        !self.queue_fill_level.borrow().accepts(bytes) || self.available() < self.cap_to_limit(bytes) as u64
+        !self.queue_fill_level.borrow().accepts(bytes, self.is_for_producers)
+            || self.available() < self.cap_to_limit(bytes) as u64
     }
 
     /// Returns the number of bytes that can be reserved immediately.

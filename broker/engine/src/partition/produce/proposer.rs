@@ -19,13 +19,16 @@ use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::StreamExt;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, OptionFuture};
 use futures::stream::FuturesOrdered;
+use futures::{FutureExt, StreamExt};
 use openraft::errors::{ClientWriteError, ForwardReason, ForwardToLeader};
 use openraft::impls::OneshotResponder;
 use openraft::raft::ClientWriteResult;
-use raft_store::{CommittedLeaderId, EntryData, LocalDurabilityNotifier, LogPosition};
+use raft_store::{
+    CommittedLeaderId, EntryData, LIGHT_WRITER_BYTES, LocalDurabilityNotifier, LogPosition,
+    ProposalWindowPermit,
+};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
@@ -124,6 +127,8 @@ pub(crate) struct Proposer {
     throttle: KeyIndexWriteThrottle,
     linger: AdaptiveLinger,
     pipeline: ConditionalWritePipeline,
+    /// Set while the next entry is large, and waits for its place in the WAL's proposal window.
+    window_wait: Option<BoxFuture<'static, ProposalWindowPermit>>,
 }
 
 impl Proposer {
@@ -139,6 +144,7 @@ impl Proposer {
             throttle: KeyIndexWriteThrottle::default(),
             linger: AdaptiveLinger::default(),
             pipeline: ConditionalWritePipeline::default(),
+            window_wait: None,
         }
     }
 
@@ -158,6 +164,7 @@ impl Proposer {
             let waits_for_disk = poll_disks(&self.core, &Context::from_waker(Waker::noop())).is_pending();
             let has_capacity = delay.is_none()
                 && !waits_for_disk
+                && self.window_wait.is_none()
                 && self.retries.is_empty()
                 && self.in_flight.len() < max_in_flight;
             tokio::select! {
@@ -168,6 +175,12 @@ impl Proposer {
                     Some(first) => self.propose_or_linger(first).await,
                     None => break,
                 },
+                Some(permit) = OptionFuture::from(self.window_wait.as_mut()) => {
+                    self.window_wait = None;
+                    if self.retries.is_empty() && let Some(first) = self.buffered.pop_front() {
+                        self.propose_next(first, permit).await;
+                    }
+                }
                 () = tokio::time::sleep(check_interval), if !has_capacity => self.fail_stalled_requests(),
                 () = poll_fn(|context| poll_disks(&self.core, context)), if waits_for_disk => {}
                 Ok(()) = indexed.changed(), if throttle_delay.is_some() => {}
@@ -179,13 +192,19 @@ impl Proposer {
     async fn propose_or_linger(&mut self, first: QueuedProduceChunk) {
         if !self.in_flight.is_empty() {
             self.linger.yield_to_other_tasks().await;
-            self.buffer_queued_requests();
-            let bytes = first.bytes + self.buffered.iter().map(|request| request.bytes).sum::<usize>();
-            if self.linger.start(first.enqueued_at, bytes) {
-                return self.buffered.push_front(first);
-            }
         }
-        self.propose_next(first).await;
+        self.buffer_queued_requests();
+        let bytes = first.bytes + self.buffered.iter().map(|request| request.bytes).sum::<usize>();
+        if !self.in_flight.is_empty() && self.linger.start(first.enqueued_at, bytes) {
+            return self.buffered.push_front(first);
+        }
+        if bytes as u64 <= LIGHT_WRITER_BYTES {
+            return self.propose_next(first, ProposalWindowPermit::default()).await;
+        }
+        // More requests may join the entry meanwhile.
+        let (wal, max_bytes) = (self.core.groups.wal().clone(), first.bytes.max(ENTRY_BYTES_MAX));
+        self.window_wait = Some(async move { wal.reserve_proposal(max_bytes).await }.boxed());
+        self.buffered.push_front(first);
     }
 
     fn buffer_queued_requests(&mut self) {
@@ -213,7 +232,7 @@ impl Proposer {
     }
 
     /// Combines `first` and the requests queued behind it into one entry, and proposes that entry.
-    async fn propose_next(&mut self, first: QueuedProduceChunk) {
+    async fn propose_next(&mut self, first: QueuedProduceChunk, mut permit: ProposalWindowPermit) {
         let is_guarded = first.guard.is_some();
         if self.pipeline.blocks(&first) {
             return self.buffered.push_front(first);
@@ -268,6 +287,7 @@ impl Proposer {
         };
         // The entry holds a copy, so the request buffers can be reused long before the entry commits.
         drop(batches);
+        permit.shrink_to(data.body.len());
         self.throttle.record_entry(&self.core, data.body.len());
         let now = Instant::now();
         let enqueued = requests.iter().map(|request| request.enqueued_at).min().unwrap_or(now);
@@ -281,7 +301,7 @@ impl Proposer {
         if self.in_flight.is_empty() {
             self.core.renew_lease(LEASE_RENEWAL_TIMEOUT).await;
         }
-        self.propose(entry).await;
+        self.propose(entry, permit).await;
     }
 
     fn collect_requests(&mut self, first: QueuedProduceChunk) -> Vec<QueuedProduceChunk> {
@@ -310,13 +330,13 @@ impl Proposer {
         requests
     }
 
-    async fn propose(&mut self, mut entry: Proposal) {
+    async fn propose(&mut self, mut entry: Proposal, permit: ProposalWindowPermit) {
         assert!(
             self.in_flight.len() < IN_FLIGHT_MAX,
             "in-flight limit must not be exceeded, even by retries"
         );
         entry.attempts += 1;
-        let (token, on_disk) = LocalDurabilityNotifier::new();
+        let (token, on_disk) = LocalDurabilityNotifier::holding(permit);
         let (responder, result) = OneshotResponder::new_pair();
         let data = EntryData { durable_token: Some(token), ..entry.data.clone() };
         assert!(!data.body.is_empty(), "an entry that is already in the log must not be proposed again");
@@ -390,7 +410,7 @@ impl Proposer {
         }
         self.core.renew_lease(LEASE_RENEWAL_TIMEOUT).await;
         for entry in entries {
-            self.propose(entry).await;
+            self.propose(entry, ProposalWindowPermit::default()).await;
         }
     }
 

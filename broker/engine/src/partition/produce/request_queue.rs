@@ -218,6 +218,7 @@ impl ProduceQueue {
     ) -> (Self, mpsc::Receiver<QueuedProduceChunk>) {
         let (sender, receiver) = mpsc::channel(REPLICA_ITEMS_MAX);
         let replica_budget = Arc::new(Semaphore::new(REPLICA_BYTES_MAX));
+        let wal_budget = wal_budget.for_producers();
         (Self { sender, replica_budget, broker_budget, wal_budget, admission_lock: Mutex::new(()) }, receiver)
     }
 
