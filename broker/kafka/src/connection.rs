@@ -2,6 +2,7 @@
 //!
 //! Produce requests are pipelined: each is submitted to its partitions in order, without waiting for earlier
 //! ones to reach disk. Every other request waits for all earlier requests to complete, as on a Kafka broker.
+//! While requests are slow, fewer are pipelined, down to one at a time.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -27,8 +28,6 @@ use crate::request_header::{RequestDecodeError, RequestHeader};
 use crate::session::KafkaConnectionSession;
 use crate::throttling;
 
-/// Maximum number of in-flight requests per connection. Further requests stay in the socket buffer.
-const MAX_IN_FLIGHT_REQUESTS: usize = 64;
 /// The connection is closed if writing a response takes longer than this.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time that a client has to authenticate after connecting, when security is enabled.
@@ -127,6 +126,7 @@ impl KafkaConnection {
                 // The delays of pipelined requests would overlap.
                 let can_pipeline = is_producing
                     && header.key == apis::PRODUCE
+                    && in_flight.has_room()
                     && throttling::pending_delay(&context).is_zero();
                 if in_flight.is_empty() || can_pipeline {
                     is_producing = header.key == apis::PRODUCE;
@@ -136,10 +136,7 @@ impl KafkaConnection {
                     next_frame = Some(frame);
                 }
             }
-            let can_read = next_frame.is_none()
-                && !disconnected
-                && in_flight.len() < MAX_IN_FLIGHT_REQUESTS
-                && !shutdown.is_cancelled();
+            let can_read = next_frame.is_none() && !disconnected && !shutdown.is_cancelled();
             let needs_authentication = self.needs_authentication();
             let max_length = if needs_authentication {
                 MAX_UNAUTHENTICATED_BYTES
