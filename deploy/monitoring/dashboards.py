@@ -302,6 +302,17 @@ BROKERS = Dashboard(
             "Size of the WAL files still needed. Producers are throttled near storage.wal_outstanding_max.",
         ),
         Panel(
+            "Disk time by user",
+            "percentunit",
+            {"{{instance}}: {{work}}": rate("altair_disk_time_seconds_total", "instance, work", BY_INSTANCE)},
+        ),
+        Panel(
+            "Disk at its limit",
+            "percentunit",
+            {"{{instance}}": rate("altair_disk_saturated_seconds_total", "instance", BY_INSTANCE)},
+            "The heaviest writers slow down meanwhile. altair-cli explain names the largest user.",
+        ),
+        Panel(
             "Raft groups",
             "none",
             {
