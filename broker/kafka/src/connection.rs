@@ -2,7 +2,7 @@
 //!
 //! Produce requests are pipelined: each is submitted to its partitions in order, without waiting for earlier
 //! ones to reach disk. Every other request waits for all earlier requests to complete, as on a Kafka broker.
-//! While requests are slow, fewer are pipelined, down to one at a time.
+//! While requests are slow, only about 1 MiB of them is pipelined.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -117,7 +117,7 @@ impl KafkaConnection {
             if next_frame.is_none() && disconnected && in_flight.is_empty() {
                 return Ok(());
             }
-            let muted_until = self.session.muted_until();
+            let (muted_until, mut waits_for_room) = (self.session.muted_until(), false);
             if let Some(frame) = next_frame.take_if(|_| muted_until.is_none()) {
                 let header = match self.session.expects_raw_token() {
                     true => RequestHeader::for_raw_sasl_token(),
@@ -126,14 +126,14 @@ impl KafkaConnection {
                 // The delays of pipelined requests would overlap.
                 let can_pipeline = is_producing
                     && header.key == apis::PRODUCE
-                    && in_flight.has_room()
                     && throttling::pending_delay(&context).is_zero();
-                if in_flight.is_empty() || can_pipeline {
+                if in_flight.is_empty() || can_pipeline && in_flight.has_room() {
                     is_producing = header.key == apis::PRODUCE;
                     self.update_context(&mut context, header.client_id.as_deref());
-                    in_flight.push(self.start_request(context.clone(), header, frame)?);
+                    let bytes = frame.bytes.len();
+                    in_flight.push(self.start_request(context.clone(), header, frame)?, bytes);
                 } else {
-                    next_frame = Some(frame);
+                    (next_frame, waits_for_room) = (Some(frame), can_pipeline);
                 }
             }
             let can_read = next_frame.is_none() && !disconnected && !shutdown.is_cancelled();
@@ -151,7 +151,7 @@ impl KafkaConnection {
             tokio::select! {
                 biased;
                 () = &mut cancelled, if !has_in_flight => return Ok(()),
-                () = poll_fn(|task| in_flight.poll_oldest(task)), if has_in_flight => {
+                () = poll_fn(|task| in_flight.poll_progress(task, waits_for_room)), if has_in_flight => {
                     let (responses, guards): (Vec<_>, Vec<_>) =
                         iter::from_fn(|| in_flight.pop_completed()).unzip();
                     responses.iter().for_each(|_| self.session.order.complete_request());

@@ -11,22 +11,27 @@ use futures::task::AtomicWaker;
 use tokio::time::Instant;
 
 /// Maximum number of in-flight requests per connection. Further requests stay in the socket buffer.
-const MAX_DEPTH: usize = 64;
-/// A request that takes this long has waited in a queue. Each further one in flight would only use up its timeout there,
-/// whereas the timeout of a request in the socket buffer has not started.
+const MAX_REQUESTS: usize = 64;
+/// A request that takes this long has waited in a queue. The broker's timeout for further ones would run out there, so
+/// they stay in the socket buffer too.
 const SLOW_REQUEST_TIME: Duration = Duration::from_secs(1);
+/// Small requests are always pipelined. librdkafka sends one for each partition.
+const MIN_WINDOW_BYTES: usize = 1 << 20;
 
 /// Runs requests concurrently, and returns their results in request order.
 pub(crate) struct InFlightRequests<T> {
     requests: VecDeque<InFlightRequest<T>>,
     task: Arc<AtomicWaker>,
-    /// How many requests may be in flight. A slow request halves that number, and a fast one adds one.
-    depth: usize,
+    /// The size of the requests that have no result yet.
+    pending_bytes: usize,
+    /// No request starts beyond this size. A slow request resets it to the minimum, and a fast one adds its own size.
+    window_bytes: usize,
 }
 
 struct InFlightRequest<T> {
     future: WakeTrackedFuture<T>,
     result: Option<T>,
+    bytes: usize,
     started_at: Instant,
 }
 
@@ -38,46 +43,49 @@ impl<T> InFlightRequest<T> {
 
 impl<T> InFlightRequests<T> {
     pub(crate) fn new() -> Self {
-        Self { requests: VecDeque::new(), task: Arc::default(), depth: MAX_DEPTH }
+        Self { requests: VecDeque::new(), task: Arc::default(), pending_bytes: 0, window_bytes: usize::MAX }
     }
 
-    /// Returns true if another request may start. Only a completion changes that from false to true.
+    /// Returns true if another request may start.
     pub(crate) fn has_room(&self) -> bool {
-        self.requests.len() < self.depth && !self.requests.front().is_some_and(InFlightRequest::is_slow)
+        let is_slow = || self.requests.front().is_some_and(InFlightRequest::is_slow);
+        self.requests.len() < MAX_REQUESTS
+            && (self.pending_bytes < MIN_WINDOW_BYTES || self.pending_bytes < self.window_bytes && !is_slow())
     }
 
     pub(crate) fn is_empty(&self) -> bool {
         self.requests.is_empty()
     }
 
-    pub(crate) fn push(&mut self, request: BoxFuture<'static, T>) {
+    pub(crate) fn push(&mut self, request: BoxFuture<'static, T>, bytes: usize) {
         let future = WakeTrackedFuture::new(request, self.task.clone());
-        self.requests.push_back(InFlightRequest { future, result: None, started_at: Instant::now() });
+        self.pending_bytes += bytes;
+        self.requests.push_back(InFlightRequest { future, result: None, bytes, started_at: Instant::now() });
     }
 
-    /// Polls the new and the woken requests, oldest first. Is ready if the oldest request has completed.
-    pub(crate) fn poll_oldest(&mut self, context: &Context<'_>) -> Poll<()> {
+    /// Polls the new and the woken requests, oldest first. Is ready if the oldest request has completed, or if a later
+    /// one has made the room that the caller waits for.
+    pub(crate) fn poll_progress(&mut self, context: &Context<'_>, waits_for_room: bool) -> Poll<()> {
         self.task.register(context.waker());
-        for InFlightRequest { future, result, .. } in &mut self.requests {
-            if result.is_none()
-                && let Poll::Ready(value) = future.poll_if_woken()
+        for request in &mut self.requests {
+            if request.result.is_none()
+                && let Poll::Ready(value) = request.future.poll_if_woken()
             {
-                *result = Some(value);
+                request.result = Some(value);
+                self.pending_bytes -= request.bytes;
+                self.window_bytes = match request.is_slow() {
+                    true => MIN_WINDOW_BYTES,
+                    false => self.window_bytes.saturating_add(request.bytes),
+                };
             }
         }
-        if self.requests.front().is_some_and(|oldest| oldest.result.is_some()) {
-            Poll::Ready(())
-        } else {
-            Poll::Pending
-        }
+        let is_oldest_complete = self.requests.front().is_some_and(|oldest| oldest.result.is_some());
+        if is_oldest_complete || waits_for_room && self.has_room() { Poll::Ready(()) } else { Poll::Pending }
     }
 
     /// Removes the oldest request if it has completed.
     pub(crate) fn pop_completed(&mut self) -> Option<T> {
-        let depth_in_use = self.requests.len().min(self.depth);
-        let oldest = self.requests.pop_front_if(|oldest| oldest.result.is_some())?;
-        self.depth = if oldest.is_slow() { depth_in_use / 2 } else { self.depth + 1 }.clamp(1, MAX_DEPTH);
-        oldest.result
+        self.requests.pop_front_if(|oldest| oldest.result.is_some())?.result
     }
 }
 
@@ -107,42 +115,57 @@ mod tests {
         let mut requests = InFlightRequests::new();
         let [first, second] = [(); 2].map(|()| {
             let (sender, receiver) = oneshot::channel::<u8>();
-            requests.push(receiver.map(Result::unwrap).boxed());
-            assert!(requests.poll_oldest(&context).is_pending());
+            requests.push(receiver.map(Result::unwrap).boxed(), 1);
+            assert!(requests.poll_progress(&context, false).is_pending());
             sender
         });
         assert_eq!(wakes.0.load(Ordering::Relaxed), 0);
         second.send(2).unwrap();
-        assert!(requests.poll_oldest(&context).is_pending() && requests.pop_completed().is_none());
+        assert!(requests.poll_progress(&context, false).is_pending() && requests.pop_completed().is_none());
         first.send(1).unwrap();
-        assert!(requests.poll_oldest(&context).is_ready());
+        assert!(requests.poll_progress(&context, false).is_ready());
         assert_eq!([(); 3].map(|()| requests.pop_completed()), [Some(1), Some(2), None]);
         assert_eq!(wakes.0.load(Ordering::Relaxed), 2);
     }
 
-    #[tokio::test(start_paused = true)]
-    async fn slow_requests_reduce_pipelining_until_requests_are_fast_again() {
-        let mut requests = InFlightRequests::new();
-        let mut run_round = async |latency_ms| {
-            let mut started = 0;
-            while requests.has_room() {
-                requests.push(std::future::ready(()).boxed());
-                started += 1;
-            }
-            tokio::time::advance(Duration::from_millis(latency_ms)).await;
-            assert!(requests.poll_oldest(&Context::from_waker(Waker::noop())).is_ready());
-            while requests.pop_completed().is_some() {}
-            started
-        };
-        let mut depths = Vec::new();
-        for latency_ms in [999, 1_000, 5_000, 10, 10, 10, 10, 10, 10, 10, 10] {
-            depths.push(run_round(latency_ms).await);
-        }
-        assert_eq!(depths, [64, 64, 1, 1, 2, 4, 8, 16, 32, 64, 64]);
+    fn poll<T>(requests: &mut InFlightRequests<T>, waits_for_room: bool) -> Poll<()> {
+        requests.poll_progress(&Context::from_waker(Waker::noop()), waits_for_room)
+    }
 
-        requests.push(std::future::pending().boxed());
-        assert!(requests.has_room());
+    /// Returns how many requests start in each round, if they all take the round's time.
+    async fn started_requests(request_bytes: usize, latencies_ms: &[u64]) -> Vec<usize> {
+        let (mut requests, mut counts) = (InFlightRequests::new(), Vec::new());
+        for latency_ms in latencies_ms {
+            while requests.has_room() {
+                requests.push(std::future::ready(()).boxed(), request_bytes);
+            }
+            tokio::time::advance(Duration::from_millis(*latency_ms)).await;
+            assert!(poll(&mut requests, false).is_ready());
+            counts.push(std::iter::from_fn(|| requests.pop_completed()).count());
+        }
+        counts
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn slow_requests_reduce_the_pipelined_bytes_until_requests_are_fast_again() {
+        let latencies_ms = [999, 1_000, 5_000, 10, 10, 10, 10];
+        assert_eq!(started_requests(4 << 20, &latencies_ms).await, [64, 64, 1, 1, 2, 4, 8]);
+        assert_eq!(started_requests(100_000, &latencies_ms).await, [64, 64, 11, 11, 22, 44, 64]);
+        assert_eq!(started_requests(16_000, &latencies_ms).await, [64; 7]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn other_requests_pass_a_small_one_that_is_stuck() {
+        let mut requests = InFlightRequests::new();
+        requests.push(std::future::pending().boxed(), 1_000);
         tokio::time::advance(SLOW_REQUEST_TIME).await;
-        assert!(!requests.has_room(), "nothing joins a request that is already slow");
+        for _ in 0..10 {
+            let (sender, receiver) = oneshot::channel();
+            requests.push(receiver.map(Result::unwrap).boxed(), 1 << 20);
+            assert!(poll(&mut requests, true).is_pending() && !requests.has_room());
+            sender.send(()).unwrap();
+            assert!(poll(&mut requests, true).is_ready() && requests.has_room());
+            assert!(poll(&mut requests, false).is_pending() && requests.pop_completed().is_none());
+        }
     }
 }
