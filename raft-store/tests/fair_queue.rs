@@ -186,7 +186,8 @@ async fn proposals_wait_neither_for_a_hung_disk_nor_behind_entries_that_do_not_r
     handle.reserve_proposal(1 << 20).await;
     assert_eq!(started.elapsed(), Duration::from_millis(100));
 
-    wal.propose(1, 5 << 20, whole_window).await;
+    wal.append(1, 20, BULK_ENTRY_BYTES).await;
+    wal.propose(1, BULK_ENTRY_BYTES, whole_window).await;
     let started = Instant::now();
     for _ in 0..10 {
         handle.reserve_proposal(1 << 20).await;

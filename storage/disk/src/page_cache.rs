@@ -43,6 +43,19 @@ pub(crate) fn has_uncached_pages(file: &impl AsRawFd, offset: u64, len: u64) -> 
     status == 0 && counters[0] < (offset + len).div_ceil(page_bytes) - offset / page_bytes
 }
 
+/// Returns the bytes that this thread has requested from devices, including the kernel's read-ahead. It stays at 0
+/// without the kernel's I/O accounting.
+pub(crate) fn bytes_read_by_thread() -> u64 {
+    #[expect(unsafe_code, reason = "no crate offers a safe wrapper for this system call")]
+    // SAFETY: `rusage` consists of integers, for which zeros are valid, and it outlives the call.
+    let usage = unsafe {
+        let mut usage: libc::rusage = std::mem::zeroed();
+        libc::getrusage(libc::RUSAGE_THREAD, &raw mut usage);
+        usage
+    };
+    u64::try_from(usage.ru_inblock).unwrap_or(0) * 512
+}
+
 #[cfg(test)]
 mod tests {
     use std::io::{IoSliceMut, Write};
@@ -78,17 +91,4 @@ mod tests {
     fn out_of_range_offset_is_rejected() {
         assert_eq!(start_writeback(&tempfile::tempfile().unwrap(), u64::MAX, 1), Err(Errno::INVAL));
     }
-}
-
-/// Returns the bytes that this thread has requested from devices, including the kernel's read-ahead. It stays at 0
-/// without the kernel's I/O accounting.
-pub(crate) fn bytes_read_by_thread() -> u64 {
-    #[expect(unsafe_code, reason = "no crate offers a safe wrapper for this system call")]
-    // SAFETY: `rusage` consists of integers, for which zeros are valid, and it outlives the call.
-    let usage = unsafe {
-        let mut usage: libc::rusage = std::mem::zeroed();
-        libc::getrusage(libc::RUSAGE_THREAD, &raw mut usage);
-        usage
-    };
-    u64::try_from(usage.ru_inblock).unwrap_or(0) * 512
 }

@@ -2,6 +2,7 @@
 
 #![cfg(test)]
 
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
 use disk::{DeviceRequest, Disk, DiskFile, JobPacing, OpenOptions, OsDisk, locked, run_paced};
@@ -9,15 +10,20 @@ use disk::{DeviceRequest, Disk, DiskFile, JobPacing, OpenOptions, OsDisk, locked
 const REQUEST_BYTES: usize = 256 << 10;
 
 #[derive(Default)]
-struct RecordedRequests(Mutex<Vec<usize>>);
+struct RecordedRequests {
+    sizes: Mutex<Vec<usize>>,
+    /// How often the job has asked for the size of its next request.
+    started: AtomicUsize,
+}
 
 impl JobPacing for RecordedRequests {
     fn max_request_bytes(&self) -> u64 {
+        self.started.fetch_add(1, Ordering::Relaxed);
         REQUEST_BYTES as u64
     }
 
     fn record(&self, request: DeviceRequest) {
-        locked(&self.0).push(disk::saturating_usize(request.bytes));
+        locked(&self.sizes).push(disk::saturating_usize(request.bytes));
     }
 }
 
@@ -25,7 +31,7 @@ impl JobPacing for RecordedRequests {
 fn requests_of(job: impl FnOnce()) -> Vec<usize> {
     let recorded = Arc::new(RecordedRequests::default());
     run_paced(recorded.clone(), job);
-    locked(&recorded.0).clone()
+    locked(&recorded.sizes).clone()
 }
 
 /// The build directory is on a real disk even where the temporary directory is in memory.
@@ -65,13 +71,22 @@ fn cold_read_is_split_and_returns_the_same_bytes() {
     file.release_cache(0, 2 * content.len() as u64).unwrap();
     let mut buffer = vec![0; 8 * REQUEST_BYTES];
     assert!(!file.read_nowait(&mut buffer[..content.len()], 0).unwrap());
-    let requests = requests_of(|| assert_eq!(file.read_at(&mut buffer, 5).unwrap(), content.len() - 5));
+    let recorded = Arc::new(RecordedRequests::default());
+    assert_eq!(run_paced(recorded.clone(), || file.read_at(&mut buffer, 5).unwrap()), content.len() - 5);
     assert_eq!(buffer[..content.len() - 5], content[5..]);
+    assert_eq!(recorded.started.load(Ordering::Relaxed), 5);
     // A fast device can answer before the read has to wait. Its bytes then count toward a later request.
+    let requests = locked(&recorded.sizes).clone();
     assert!(requests.len() <= 5 && requests.iter().sum::<usize>() < 5 * REQUEST_BYTES, "{requests:?}");
     if file.read_nowait(&mut buffer[..content.len()], 0).unwrap() {
         assert_eq!(requests_of(|| file.read_exact_at(&mut buffer[..content.len()], 0).unwrap()), []);
     }
+}
+
+/// Returns 0 without the kernel's I/O accounting.
+fn bytes_read_from_devices() -> usize {
+    let counters = std::fs::read_to_string("/proc/thread-self/io").unwrap_or_default();
+    counters.lines().find_map(|line| line.strip_prefix("read_bytes: ")?.parse().ok()).unwrap_or(0)
 }
 
 #[test]
@@ -82,11 +97,12 @@ fn sequential_reads_report_what_the_kernel_reads_ahead() {
     file.release_cache(0, FILE_BYTES as u64).unwrap();
     let (file, mut buffer) =
         (OsDisk::new().open(&dir.path().join("file"), OpenOptions::default()).unwrap(), vec![0; 16 << 10]);
+    let before = bytes_read_from_devices();
     let requests = requests_of(|| {
         (0..FILE_BYTES as u64)
             .step_by(buffer.len())
             .for_each(|at| file.read_exact_at(&mut buffer, at).unwrap());
     });
-    let reported: usize = requests.iter().sum();
-    assert!((FILE_BYTES * 3 / 4..FILE_BYTES * 5 / 4).contains(&reported), "{reported}");
+    let (reported, read) = (requests.iter().sum::<usize>(), bytes_read_from_devices() - before);
+    assert!(read <= reported + (2 << 20) && reported <= FILE_BYTES * 5 / 4, "{reported} of {read} bytes");
 }
