@@ -3,7 +3,9 @@
 import argparse
 import json
 import math
+import shutil
 import sys
+import tempfile
 import time
 import traceback
 from collections.abc import Callable, Collection
@@ -16,7 +18,7 @@ from measurements import Figures
 from plan import ALTAIR_ONLY, DEFAULT_LOADS, GROUPS, LOADS, LOCAL_DISK_LOADS, PREREQUISITES
 from sandbox import enter_namespaces
 from soak import FAILURES
-from volume import MIB, Limits
+from volume import GIB, MIB, Limits
 
 Results = dict[str, dict[str, Figures]]
 """The figures by system and load."""
@@ -127,6 +129,10 @@ def parse_options() -> argparse.Namespace:
     options = parser.parse_args()
     if options.json and (options.json.is_dir() or not options.json.parent.is_dir()):
         parser.error("--json needs a file in an existing directory")
+    # The images of three volumes grow to their full size, and the uploads need less than a fourth.
+    soak_gib = 4 * options.volume_gib
+    if "soak" in options.only and shutil.disk_usage(tempfile.gettempdir()).free < soak_gib * GIB:
+        parser.error(f"the soak needs {soak_gib} GiB in TMPDIR; free some space, or lower --volume-gib")
     return options
 
 
