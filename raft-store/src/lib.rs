@@ -30,13 +30,14 @@ pub use rolling_window::{RollingMinuteCounters, WindowSums};
 pub use start_history::{BrokerStart, StartHistory};
 pub use types::{
     CommittedLeaderId, Entry, EntryData, LeaderId, LocalDurabilityNotifier, LogId, LogPosition, Membership,
-    Payload, ReplicaHostBroker, ReplicaId, StoredMembership, SupportedRaftTypeConfig, Vote,
+    Payload, ProposalWindowPermit, ReplicaHostBroker, ReplicaId, StoredMembership, SupportedRaftTypeConfig,
+    Vote,
 };
 pub use wal::{
-    CheckpointReport, DirectIoMode, EntryLocation, GroupLogSpec, LIGHT_WRITER_BYTES, ProposalWindowPermit,
-    RecoveredGroup, RecoveryReport, Wal, WalConfig, WalError, WalPressure, WalRecoveryResult, WalSpaceBudget,
-    WalSpacePermit, WalThread, WalWriter, WriteLatencySample, WriterStepOutcome, WriterStepWaitMode,
-    drive_in_task, drive_in_thread,
+    CheckpointReport, DirectIoMode, EntryLocation, GroupLogSpec, LIGHT_WRITER_BYTES, RecoveredGroup,
+    RecoveryReport, Wal, WalConfig, WalError, WalPressure, WalRecoveryResult, WalSpaceBudget, WalSpacePermit,
+    WalThread, WalWriter, WriteLatencySample, WriterStepOutcome, WriterStepWaitMode, drive_in_task,
+    drive_in_thread,
 };
 pub use wal_event_observer::{
     CheckpointedReplica, GroupReplicaId, RecoveredEntry, WalEvent, WalEventObserver,

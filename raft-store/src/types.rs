@@ -9,9 +9,7 @@ use disk::locked;
 use openraft::RaftTypeConfig;
 use openraft::impls::leader_id_std;
 use openraft::vote::RaftLeaderId;
-use tokio::sync::oneshot;
-
-use crate::ProposalWindowPermit;
+use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 /// The ID of one replica of a Raft group, used as openraft's node ID. It is unique in the cluster and never
 /// reused (I4).
@@ -127,6 +125,19 @@ impl fmt::Debug for EntryData {
 impl fmt::Display for EntryData {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} bytes", self.body.len())
+    }
+}
+
+/// A place in the WAL's window for large proposals, until it is dropped. The default takes no room.
+#[derive(Debug, Default)]
+pub struct ProposalWindowPermit(pub(crate) Option<OwnedSemaphorePermit>);
+
+impl ProposalWindowPermit {
+    /// Returns the part that an entry of this size does not need to the window.
+    pub fn shrink_to(&mut self, bytes: usize) {
+        if let Some(permit) = &mut self.0 {
+            drop(permit.split(permit.num_permits().saturating_sub(bytes)));
+        }
     }
 }
 

@@ -61,12 +61,11 @@ use uuid::Uuid;
 use crate::data_dir_layout;
 use crate::log_store::RaftGroupLogStore;
 use crate::metrics::WalMetrics;
-use crate::types::SupportedRaftTypeConfig;
+use crate::types::{ProposalWindowPermit, SupportedRaftTypeConfig};
 
 pub use config::{DirectIoMode, WalConfig};
 pub use error::WalError;
 pub use fair_queue::LIGHT_WRITER_BYTES;
-pub use proposal_window::ProposalWindowPermit;
 pub use recovery_result::{RecoveredGroup, RecoveryReport, WalRecoveryResult};
 pub use request_queue::WriteLatencySample;
 pub use retained_checkpoints::CheckpointReport;
@@ -374,6 +373,12 @@ impl Wal {
     /// in front of the queue instead of in it. If the disk hangs, only another call notices that the wait has ended.
     pub fn poll_room_for_proposal(&self, group: u64, context: &Context<'_>) -> Poll<()> {
         self.shared.queue.poll_room_for_proposal(group, context)
+    }
+
+    /// Waits for a place for an entry of up to `bytes`. It does not wait for a faulty disk, because the followers commit
+    /// without it, nor for long behind entries that do not reach the WAL. Cancel safe.
+    pub async fn reserve_proposal(&self, bytes: usize) -> ProposalWindowPermit {
+        self.shared.proposal_window.reserve(&self.shared.queue, bytes).await
     }
 
     /// Returns true if the disk responds, but so much is queued that the heaviest writers should wait.

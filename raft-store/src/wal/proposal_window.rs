@@ -6,10 +6,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-use super::Wal;
+use super::request_queue::RequestQueue;
+use crate::types::ProposalWindowPermit;
 
 /// As much as each peer may have in flight. With less, the partitions that a saturated broker leads would get a smaller
 /// share of its disk than those that it follows.
@@ -27,33 +28,18 @@ impl Default for ProposalWindow {
     }
 }
 
-/// A place in the window, until it is dropped. The default takes no room.
-#[derive(Debug, Default)]
-pub struct ProposalWindowPermit(Option<OwnedSemaphorePermit>);
-
-impl ProposalWindowPermit {
-    /// Returns the part that an entry of this size does not need to the window.
-    pub fn shrink_to(&mut self, bytes: usize) {
-        if let Some(permit) = &mut self.0 {
-            drop(permit.split(permit.num_permits().saturating_sub(bytes)));
-        }
-    }
-}
-
-impl Wal {
-    /// Waits for a place for an entry of up to `bytes`. It does not wait for a faulty disk, because the followers commit
-    /// without it, nor for long behind entries that do not reach the WAL. Cancel safe.
-    pub async fn reserve_proposal(&self, bytes: usize) -> ProposalWindowPermit {
-        let shared = &self.shared;
-        if shared.queue.is_slow() {
+impl ProposalWindow {
+    /// See [`Wal::reserve_proposal`](super::Wal::reserve_proposal).
+    pub(super) async fn reserve(&self, queue: &RequestQueue, bytes: usize) -> ProposalWindowPermit {
+        if queue.is_slow() {
             return ProposalWindowPermit::default();
         }
         let bytes = u32::try_from(bytes.min(WINDOW_BYTES)).unwrap_or(u32::MAX);
-        let mut acquire = std::pin::pin!(shared.proposal_window.0.clone().acquire_many_owned(bytes));
+        let mut acquire = std::pin::pin!(self.0.clone().acquire_many_owned(bytes));
         loop {
             match timeout(SATURATION_CHECK_INTERVAL, &mut acquire).await {
                 Ok(permit) => return ProposalWindowPermit(permit.ok()),
-                Err(_) if shared.queue.is_saturated() => {}
+                Err(_) if queue.is_saturated() => {}
                 Err(_) => return ProposalWindowPermit::default(),
             }
         }
