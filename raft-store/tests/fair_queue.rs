@@ -6,6 +6,7 @@ use std::task::{Context, Waker};
 use std::time::Duration;
 
 use disk::faulty::FaultyDisk;
+use disk_scheduler::DiskWork;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use openraft::storage::{IOFlushed, RaftLogStorage};
@@ -13,7 +14,7 @@ use raft_store::{
     EntryData, LocalDurabilityNotifier, Payload, ProposalWindowPermit, Wal, WalConfig, WalWriter,
     WriterStepOutcome, WriterStepWaitMode,
 };
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use crate::common::{TestLog, entry, group_spec, open, small_config};
 use crate::sim::ROOT;
@@ -204,4 +205,20 @@ async fn appends_of_peers_keep_producers_out_of_a_full_queue_only_if_the_disk_is
     tokio::time::advance(Duration::from_secs(1)).await;
     wal.append(2, 1, 1 << 20).await;
     assert!(producers.acquire(1 << 20).now_or_never().is_none() && !producers.lacks_room_for(1_000));
+}
+
+#[tokio::test(start_paused = true)]
+async fn verification_of_a_file_keeps_to_its_share_beside_a_backlog() {
+    let mut wal = SteppedWal::new(1 << 30).await;
+    wal.append(1, 100, BULK_ENTRY_BYTES).await;
+    let first_file = *wal.wal.live_files().end();
+    while *wal.wal.live_files().end() == first_file {
+        wal.write();
+    }
+    let read_bytes = || wal.wal.disk_scheduler().usage(DiskWork::Scrub).bytes;
+    let mut verification = Box::pin(wal.wal.verify_file(first_file, None));
+    assert!(timeout(Duration::from_millis(1), &mut verification).await.is_err());
+    let first_step = read_bytes();
+    let file_bytes = verification.await.unwrap().unwrap();
+    assert!(0 < first_step && first_step < file_bytes && file_bytes <= read_bytes());
 }

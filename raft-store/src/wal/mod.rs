@@ -30,6 +30,7 @@ pub(crate) mod file_format;
 mod file_manager;
 mod frame_encoder;
 pub(crate) mod frame_scanner;
+mod frame_verifier;
 mod group_commit_policy;
 mod group_replay;
 pub(crate) mod group_state;

@@ -6,12 +6,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use disk::{DiskError, OpenOptions, evict_from_cache, locked, saturating_usize};
+use disk::{DiskError, evict_from_cache, locked};
 use disk_scheduler::DiskWork;
 
-use super::file_format::{BLOCK_SIZE, FileHeader};
 use super::file_manager::LiveFile;
-use super::frame_scanner::{FileScanner, ScannedFrame};
+use super::frame_verifier::FrameVerifier;
 use super::{Wal, WalError, WalShared, end_marker};
 use crate::checkpoint_format::WalCheckpoint;
 use crate::data_dir_layout;
@@ -32,20 +31,45 @@ impl Wal {
         locked(&self.shared.corrupt_reads).clone()
     }
 
-    /// Reads every frame of a file from the disk. Returns the number of bytes, or `None` if the file is damaged.
+    /// Reads every frame of a file from the disk, within the scrub's share and `bytes_per_second`. Returns the number of
+    /// bytes, or `None` if the file is damaged. Cancel safe.
     ///
     /// # Errors
     /// Resource exhaustion.
-    pub async fn verify_file(&self, seq: u64) -> Result<Option<u64>, WalError> {
+    pub async fn verify_file(
+        &self,
+        seq: u64,
+        bytes_per_second: Option<u64>,
+    ) -> Result<Option<u64>, WalError> {
         for _ in 0..CHECK_ATTEMPTS {
             let Some(live) = self.shared.files.live_file(seq) else { return Ok(Some(0)) };
-            let (shared, bytes) = (Arc::clone(&self.shared), live.bytes);
-            let check = move || shared.has_valid_frames(seq, &live);
-            if has_passed(self.shared.scheduler.run(DiskWork::Scrub, check).await)? {
-                return Ok(Some(bytes));
+            if has_passed(self.has_valid_frames(seq, &live, bytes_per_second).await)? {
+                return Ok(Some(live.bytes));
             }
         }
-        Ok(None)
+        Ok(self.shared.files.live_file(seq).is_none().then_some(0))
+    }
+
+    /// Returns false as soon as the file is released, because it may then be reused.
+    async fn has_valid_frames(
+        &self,
+        seq: u64,
+        live: &LiveFile,
+        bytes_per_second: Option<u64>,
+    ) -> Result<bool, DiskError> {
+        let (shared, scheduler) = (Arc::clone(&self.shared), &self.shared.scheduler);
+        let (bytes, first_lsn) = (live.bytes, live.first_lsn);
+        let open = move || FrameVerifier::open(&*shared.disk, &shared.root, seq, bytes, first_lsn);
+        let mut verifier = scheduler.run(DiskWork::Scrub, open).await?;
+        while let step_bytes @ 1.. = verifier.next_step_bytes() {
+            scheduler.wait_for_limit(DiskWork::Scrub, step_bytes as u64, bytes_per_second).await;
+            let is_valid;
+            (is_valid, verifier) = scheduler.run(DiskWork::Scrub, move || (verifier.step(), verifier)).await;
+            if !is_valid? || self.shared.files.live_file(seq).is_none() {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     /// Starts a new file, copies all live entries into it, and releases the earlier files. The caller should
@@ -117,23 +141,6 @@ impl Wal {
 }
 
 impl WalShared {
-    fn has_valid_frames(&self, seq: u64, live: &LiveFile) -> Result<bool, DiskError> {
-        let file = self.disk.open(&data_dir_layout::wal_file(&self.root, seq), OpenOptions::default())?;
-        file.release_cache(0, live.bytes)?;
-        let mut scanner = FileScanner::new(file, Vec::new())?.limited_to(saturating_usize(live.bytes));
-        let header = FileHeader::decode(scanner.read_bytes(0, BLOCK_SIZE)?);
-        let Some(header) = header.filter(|header| header.seq == seq) else { return Ok(false) };
-        let (mut position, mut lsn) = (BLOCK_SIZE, live.first_lsn);
-        while position < saturating_usize(live.bytes) {
-            match scanner.read_frame(position, header.salt)? {
-                ScannedFrame::Valid(frame) if frame.lsn == lsn => position += frame.total_len(),
-                _ => return Ok(false),
-            }
-            lsn += 1;
-        }
-        Ok(true)
-    }
-
     fn repair_checkpoints(&self, checkpoints: &[WalCheckpoint]) -> Result<Vec<PathBuf>, DiskError> {
         let mut repaired = Vec::new();
         for checkpoint in checkpoints {

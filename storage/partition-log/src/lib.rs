@@ -106,9 +106,7 @@ pub use producer_state::{
     RecentBatches, SequenceCheckResult,
 };
 pub use read_buffer::pooled_read_buffer_bytes;
-pub use reader::{
-    LogReader, ReadOutcome, StoredRange, WRITEBACK_BYTES_MIN, find_record_by_time, max_timestamp_from,
-};
+pub use reader::{LogReader, ReadOutcome, StoredRange, find_record_by_time, max_timestamp_from};
 pub use recovery::LogRecoveryReport;
 pub use remote_segment_list::{MAX_REMOTE_SEGMENTS, RemoteSegment, RemoteSegmentList};
 pub use segment::extension::SegmentExtension;

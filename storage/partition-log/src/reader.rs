@@ -24,9 +24,9 @@ use crate::segment::Segment;
 use crate::shared_log_state::{ReaderVisibleLogState, SharedLog};
 use crate::state_snapshot::{LogStateSnapshot, SegmentInfo};
 
-/// Write-back of the active segment starts once this many bytes are dirty. A flush then has little left to
-/// write and does not delay the WAL's own writes.
-pub const WRITEBACK_BYTES_MIN: u64 = 4 << 20;
+/// Write-back of the active segment starts once this many bytes are dirty, which is the largest request that a rented
+/// volume counts as one. Every partition can hold this much, and the WAL may have to wait for all of it at once.
+const WRITEBACK_BYTES_MIN: u64 = 256 << 10;
 /// Number of bytes per read when verifying a segment's checksum.
 const VERIFY_CHUNK_BYTES: usize = 1 << 20;
 

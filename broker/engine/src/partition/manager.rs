@@ -28,6 +28,7 @@ use super::storage::disk_guard::DiskGuard;
 use super::storage::flush::FlushScope;
 use super::storage::{
     compaction_scheduler, deleted_prefix, disk_watchdog, erasure, flush, retention, wal_file_cleaner,
+    write_back,
 };
 use super::transaction::marker_writer;
 use crate::runtime::FileDescriptorBudget;
@@ -49,6 +50,7 @@ impl PartitionManager {
         let stop = tasks.token();
         tasks.spawn("partition-registry", reconcile::run(shared.clone(), stop.clone()));
         tasks.spawn("partition-flush", flush::run(shared.clone(), stop.clone()));
+        tasks.spawn("segment-write-back", write_back::run(shared.clone(), stop.clone()));
         disk_watchdog::spawn(&shared);
         tasks.spawn("replica-removal", retired_replica_cleanup::run(shared.clone(), stop.clone()));
         tasks.spawn("wal-file-cleaner", wal_file_cleaner::run(shared.clone(), stop.clone()));

@@ -26,9 +26,9 @@ pub(super) async fn scrub(shared: &Arc<PartitionManagerContext>, pass: &ScrubPas
     let (started_ms, fatal) = (shared.groups.peers().time().now_ms(), &shared.env.fatal);
     let mut damaged_wal_files = Vec::new();
     for seq in shared.wal.live_files() {
-        match shared.wal.verify_file(seq).await.map_err(|error| ScrubError::from_storage(fatal, &error))? {
-            Some(bytes) => pass.pace(&shared.env.disk_scheduler, bytes).await?,
-            None => damaged_wal_files.push(data_dir_layout::wal_file(&shared.root, seq)),
+        let verified = pass.wait(shared.wal.verify_file(seq, pass.bytes_per_second)).await?;
+        if verified.map_err(|error| ScrubError::from_storage(fatal, &error))?.is_none() {
+            damaged_wal_files.push(data_dir_layout::wal_file(&shared.root, seq));
         }
     }
     let _only_repair = pass.wait(shared.scrub.broker_files.lock()).await?;

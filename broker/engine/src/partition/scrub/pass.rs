@@ -34,7 +34,7 @@ pub(super) struct ScrubPass {
     /// Ends the pass between two steps. Dropping its future could interrupt a flush or a checkpoint.
     pub stop: CancellationToken,
     /// Spreads the background scrub over its interval.
-    bytes_per_second: Option<u64>,
+    pub(super) bytes_per_second: Option<u64>,
 }
 
 impl ScrubPass {

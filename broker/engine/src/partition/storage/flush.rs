@@ -17,7 +17,7 @@ use disk::locked;
 use futures::{StreamExt, stream};
 use mutant::Mutant;
 use openraft::async_runtime::WatchReceiver;
-use partition_log::{RemoteSegment, WRITEBACK_BYTES_MIN};
+use partition_log::RemoteSegment;
 use raft_store::{ReplicaFlushPosition, Wal};
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -26,7 +26,6 @@ use wire::ids::{BrokerId, RaftGroupId};
 
 use super::disk_guard::DiskSpaceState;
 use super::manifest::ReplicaStateManifest;
-use super::page_cache_limiter::{PageCacheLimiter, evict};
 use super::state_file;
 use crate::config::StorageConfig;
 use crate::partition::apply::replica_log::{ReplicaLog, UnflushedBytesAndAge};
@@ -37,8 +36,8 @@ use crate::raft::ActiveGroups;
 use crate::raft::PeerLiveness;
 use crate::runtime::{DiskWork, TaskSubject, format_error_chain};
 
-/// Interval for starting write-back of dirty segments, so that an fsync later has little to do.
-const WRITE_BACK_INTERVAL: Duration = Duration::from_millis(250);
+/// Interval between checks for a reason to flush early.
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// WAL usage above which a flush releases files at once. On a busy disk, each of the next two flushes takes seconds.
 const PROMPT_RELEASE_PERCENT: u64 = 25;
 /// WAL usage above which everything is flushed and purged, including entries that offline followers still
@@ -131,14 +130,13 @@ struct FlushedReplica {
     files_guard: OwnedMutexGuard<()>,
 }
 
-/// Runs the periodic write-back and flush loop until `stop` is cancelled.
+/// Runs the flush loop until `stop` is cancelled.
 pub(crate) async fn run(shared: Arc<PartitionManagerContext>, stop: CancellationToken) {
     let interval = Duration::from_millis(shared.storage.flush_interval_ms);
-    let mut write_back = tokio::time::interval(WRITE_BACK_INTERVAL.min(interval));
+    let mut checks = tokio::time::interval(CHECK_INTERVAL.min(interval));
     let mut next_flush = Instant::now() + interval;
     let mut next_warning = Instant::now();
     let mut active = shared.groups.active_groups();
-    let mut recent = PageCacheLimiter::new(shared.storage.page_cache_bytes);
     // Until its free space is known, the broker advertises that it accepts no records, so that no replicas
     // are sent to it.
     shared.disk_guard.refresh().await;
@@ -147,7 +145,7 @@ pub(crate) async fn run(shared: Arc<PartitionManagerContext>, stop: Cancellation
         tokio::select! {
             biased;
             () = stop.cancelled() => return,
-            _ = write_back.tick() => {}
+            _ = checks.tick() => {}
         }
         let under_pressure = wal_usage_exceeds(&shared.wal, WAL_PRESSURE_PERCENT);
         if under_pressure
@@ -163,7 +161,6 @@ pub(crate) async fn run(shared: Arc<PartitionManagerContext>, stop: Cancellation
         }
         let over_dirty_limit = shared.dirty.load(Ordering::Relaxed) >= DIRTY_BYTES_MAX;
         if Instant::now() < next_flush && !under_pressure && !over_dirty_limit {
-            start_write_back(&shared, &mut recent).await;
             continue;
         }
         update_disk_pressure(&shared).await;
@@ -257,29 +254,6 @@ fn needs_wal_space(wal: &Wal) -> bool {
 fn wal_usage_exceeds(wal: &Wal, percent: u64) -> bool {
     let pressure = wal.pressure();
     pressure.outstanding > pressure.max / 100 * percent
-}
-
-async fn start_write_back(shared: &Arc<PartitionManagerContext>, recent: &mut PageCacheLimiter) {
-    if shared.dirty.load(Ordering::Relaxed) < WRITEBACK_BYTES_MIN {
-        return;
-    }
-    let mut replicas = shared.replicas.all_by_group();
-    replicas.retain(|replica| replica.core().log.reader().needs_writeback());
-    let write_back = |replica: Arc<Replica>| async move {
-        let reader = replica.core().log.reader();
-        let result = shared.env.disk_scheduler.run(DiskWork::Flush, move || reader.start_writeback()).await;
-        result.inspect_err(|error| {
-            tracing::debug!(raft_group = %replica.group(), %error, "failed to start flushing segment data to disk");
-        })
-    };
-    let mut ranges = stream::iter(replicas).map(write_back).buffered(FLUSH_CONCURRENCY);
-    while let Some(range) = ranges.next().await {
-        range.into_iter().flatten().for_each(|range| recent.push(range));
-    }
-    let excess = recent.take_excess();
-    if !excess.is_empty() {
-        shared.env.io.run(move || evict(excess)).await;
-    }
 }
 
 /// Returns the replicas with unflushed data. They stay active until a later call finds them flushed.

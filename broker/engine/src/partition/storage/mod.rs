@@ -19,3 +19,4 @@ pub(crate) mod segment_quarantine;
 pub(crate) mod state_file;
 pub(crate) mod wait_for_disk_space;
 pub(crate) mod wal_file_cleaner;
+pub(crate) mod write_back;

@@ -25,6 +25,7 @@ mod tiered_retention;
 mod transaction_model_check;
 mod unreadable_disk;
 mod uploads;
+mod write_back;
 mod write_mode;
 
 use std::path::PathBuf;
