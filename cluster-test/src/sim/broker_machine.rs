@@ -28,6 +28,7 @@ use super::probe_event_monitor::ProbeEventMonitor;
 use super::remote_storage::{RemoteStoragePlan, SimStoreClient};
 use super::sim_cluster::{GRPC_PORT, SimCluster};
 use super::trace::{SimClock, Trace};
+use super::transfer_meter::TransferMeter;
 use super::{disk_latency, encrypted_brokers, health_surfaces};
 
 /// Wall-clock time of a machine without skew at the start of the simulation, in Unix milliseconds. It is one
@@ -353,8 +354,8 @@ impl SimBrokerMachine {
             // That phase requires the same latency at sixteen times the load, which would saturate healthy disks.
             speed.bytes_per_second = None;
         }
-        let (io, scheduled_io) =
-            disk_latency::create_io(device_tasks, pause, self.disk.clone(), latency, speed);
+        let meter = TransferMeter::new(self.disk.clone());
+        let (io, scheduled_io) = disk_latency::create_io(device_tasks, pause, meter.clone(), latency, speed);
         let env = Env {
             disk: Arc::new(self.disk.clone()),
             disk_scheduler: engine::runtime::DiskScheduler::new(scheduled_io),
@@ -365,7 +366,7 @@ impl SimBrokerMachine {
             tasks: self.process_pause.task_scope(fatal.clone()),
             fatal: fatal.clone(),
             wal: WalDriver::Task,
-            probe: self.context.monitor.probe(self.id, boot_number, self.disk.clone()),
+            probe: self.context.monitor.probe(self.id, boot_number, meter),
             remote_store: self.connect_store(seed ^ 0x53),
             remote_tuning: self
                 .context

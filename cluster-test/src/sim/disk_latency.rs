@@ -6,12 +6,12 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use disk::faulty::FaultyDisk;
 use disk::{BlockingExecutor, BlockingIoRunner, locked};
 use engine::runtime::{Random, TaskScope};
 use tokio::time::Instant;
 
 use super::pause_switch::PauseSwitch;
+use super::transfer_meter::TransferMeter;
 
 /// The speed of a healthy device.
 #[derive(Debug, Clone, Copy)]
@@ -33,7 +33,7 @@ struct SimulatedDevice {
     tasks: TaskScope,
     pause: PauseSwitch,
     random: Random,
-    disk: FaultyDisk,
+    meter: TransferMeter,
     speed: DiskSpeed,
     backlog: Mutex<DeviceBacklog>,
     /// Held during a job. A job that it starts must not run inside it, where it may hold locks.
@@ -52,9 +52,9 @@ impl SimulatedDevice {
     }
 
     fn run(&self, job: Box<dyn FnOnce() + Send>, is_scheduled: bool) {
-        let (_running, before) = (locked(&self.running), self.disk.stats().transferred_bytes);
+        let (_running, before) = (locked(&self.running), self.meter.transferred_bytes());
         job();
-        let time = self.transfer_time(self.disk.stats().transferred_bytes.saturating_sub(before));
+        let time = self.transfer_time(self.meter.transferred_bytes().saturating_sub(before));
         let mut backlog = locked(&self.backlog);
         backlog.all = Instant::now().max(backlog.all) + time;
         if !is_scheduled {
@@ -64,7 +64,8 @@ impl SimulatedDevice {
 
     /// A transfer that ends within the resolution of the simulated timers delays nothing yet.
     fn next_free_time(&self, is_scheduled: bool) -> Option<Instant> {
-        let (now, request_time) = (Instant::now(), self.transfer_time(self.disk.stats().max_request_bytes));
+        let (now, request_time) =
+            (Instant::now(), self.transfer_time(self.meter.disk().stats().max_request_bytes));
         let backlog = locked(&self.backlog);
         let time = match is_scheduled {
             true => backlog.all,
@@ -78,7 +79,7 @@ impl BlockingExecutor for DelayedDiskJobRunner {
     fn submit(&self, job: Box<dyn FnOnce() + Send>) {
         let (device, queue, is_scheduled) = (self.device.clone(), self.queue.clone(), self.is_scheduled);
         let base_latency = Duration::from_millis(device.random.range(0..device.speed.max_latency_ms + 1));
-        let delay = base_latency + device.disk.sync_latency();
+        let delay = base_latency + device.meter.disk().sync_latency();
         let is_idle = device.running.try_lock().is_ok() && device.next_free_time(is_scheduled).is_none();
         if delay.is_zero() && is_idle && !device.pause.is_paused() {
             return device.run(job, is_scheduled);
@@ -94,18 +95,18 @@ impl BlockingExecutor for DelayedDiskJobRunner {
     }
 }
 
-/// Creates the I/O handles for `disk`, valid until the broker's next restart. The second is for the disk scheduler.
+/// Creates the I/O handles for the disk of `meter`, valid until the broker's next restart. The second is for the disk scheduler.
 /// Pending jobs are dropped together with `tasks`.
 pub(super) fn create_io(
     tasks: TaskScope,
     pause: PauseSwitch,
-    disk: FaultyDisk,
+    meter: TransferMeter,
     random: Random,
     speed: DiskSpeed,
 ) -> (BlockingIoRunner, BlockingIoRunner) {
     let backlog = Mutex::new(DeviceBacklog { all: Instant::now(), unscheduled: Instant::now() });
     let device =
-        Arc::new(SimulatedDevice { tasks, pause, random, disk, speed, backlog, running: Mutex::default() });
+        Arc::new(SimulatedDevice { tasks, pause, random, meter, speed, backlog, running: Mutex::default() });
     let runner = |is_scheduled| {
         let runner = DelayedDiskJobRunner { device: device.clone(), is_scheduled, queue: Arc::default() };
         BlockingIoRunner::new(Arc::new(runner))

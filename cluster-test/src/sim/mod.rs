@@ -68,6 +68,7 @@ mod schema_ledger;
 mod sim_cluster;
 mod simulated_operator;
 mod trace;
+mod transfer_meter;
 mod workload_kind;
 mod workload_plan;
 mod world;

@@ -17,6 +17,7 @@ use super::raft_log_end_tracker::LogEndTracker;
 use super::remote_storage::{RemoteLogState, SimBucket};
 use super::sim_cluster::SimCluster;
 use super::trace::{SimClock, Trace};
+use super::transfer_meter::TransferMeter;
 use crate::invariant::{InvariantChecker, ObservedEvent};
 
 /// The fault applied to the broker that triggers a trap.
@@ -103,9 +104,12 @@ impl ProbeEventMonitor {
     }
 
     /// Creates the probe for one boot of a broker.
-    pub(super) fn probe(&self, broker: u32, boot_number: u64, disk: FaultyDisk) -> BrokerEventReporter {
+    pub(super) fn probe(&self, broker: u32, boot_number: u64, meter: TransferMeter) -> BrokerEventReporter {
         let monitor = self.clone();
-        BrokerEventReporter::new(move |event| monitor.on_event(broker, boot_number, &disk, event))
+        BrokerEventReporter::new(move |event| {
+            meter.observe(event);
+            monitor.on_event(broker, boot_number, meter.disk(), event);
+        })
     }
 
     fn on_event(&self, broker: u32, boot_number: u64, disk: &FaultyDisk, event: &InternalBrokerEvent) {

@@ -538,7 +538,7 @@ mod tests {
                 result
             );
             assert_eq!(checkpoints.get(), expected);
-            assert!(started.elapsed() < WRITE_BACK_INTERVAL);
+            assert!(started.elapsed() < CHECK_INTERVAL);
         }
     }
 }
