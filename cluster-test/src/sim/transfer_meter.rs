@@ -1,7 +1,7 @@
 //! Counts the bytes that occupy a simulated device.
 //!
 //! When a replica is opened or installs a snapshot, the probe reads its whole log for the invariants. A real broker does
-//! not, so those bytes are left out. They could keep a small device busy for so long that it counts as hung.
+//! not, so those bytes are left out. On a small device, they would delay the WAL until the disk counts as hung.
 
 use std::sync::{Arc, Mutex};
 
