@@ -17,13 +17,15 @@ use crate::usage::{DiskSaturation, DiskUsage};
 use crate::windows::{DiskWindows, MAX_JOBS_PER_CLASS};
 use crate::work::{DiskClass, DiskWork, PerWork};
 
-/// A job counts as long once it has transferred this much, like the check of a whole segment.
+/// A job counts as long once it has transferred this much, like the zeroing of a WAL file.
 const LONG_JOB_BYTES: u64 = 16 << 20;
 /// How often a user that waits for its share checks whether the estimate has risen or the WAL's backlog has ended.
 const SHARE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// The longest wait after a job. It is well below the timeout of a peer that has requested the result.
+const MAX_WAIT_AFTER_JOB: Duration = Duration::from_secs(5);
 
 /// Must not panic.
-type QueuedJob = Box<dyn FnOnce(Arc<dyn JobPacing>) + Send>;
+type QueuedJob = Box<dyn FnOnce(Arc<RunningJob>) + Send>;
 
 /// The scheduler of one disk. Cheap to clone.
 ///
@@ -90,12 +92,37 @@ impl DiskScheduler {
         T: Send + 'static,
         F: FnOnce() -> T + Send + 'static,
     {
+        self.run_and_count(work, job).await.0
+    }
+
+    /// Like [`DiskScheduler::run`], for reads that the page cache may serve. It then [waits](Self::wait_for_limit) until
+    /// the share of its class covers the bytes that came from the device.
+    pub async fn run_within_share<T, F>(&self, work: DiskWork, job: F) -> T
+    where
+        T: Send + 'static,
+        F: FnOnce() -> T + Send + 'static,
+    {
+        let (value, bytes) = self.run_and_count(work, job).await;
+        if bytes > 0 {
+            drop(tokio::time::timeout(MAX_WAIT_AFTER_JOB, self.wait_for_limit(work, bytes, None)).await);
+        }
+        value
+    }
+
+    /// Also returns the bytes that the job has transferred.
+    async fn run_and_count<T, F>(&self, work: DiskWork, job: F) -> (T, u64)
+    where
+        T: Send + 'static,
+        F: FnOnce() -> T + Send + 'static,
+    {
         let (sender, result) = oneshot::channel();
         self.enqueue(
             work,
-            Box::new(move |pacing| {
+            Box::new(move |running| {
                 if !sender.is_closed() {
-                    drop(sender.send(catch_unwind(AssertUnwindSafe(|| run_paced(pacing, job)))));
+                    let result = catch_unwind(AssertUnwindSafe(|| run_paced(running.clone(), job)));
+                    let bytes = running.transferred_bytes.load(Ordering::Relaxed);
+                    drop(sender.send(result.map(|value| (value, bytes))));
                 }
             }),
         );
@@ -111,7 +138,7 @@ impl DiskScheduler {
     pub fn spawn(&self, work: DiskWork, job: impl FnOnce() + Send + 'static) {
         self.enqueue(
             work,
-            Box::new(move |pacing| drop(catch_unwind(AssertUnwindSafe(|| run_paced(pacing, job))))),
+            Box::new(move |running| drop(catch_unwind(AssertUnwindSafe(|| run_paced(running, job))))),
         );
     }
 

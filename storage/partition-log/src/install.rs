@@ -11,14 +11,15 @@
 mod journal;
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
-use disk::{Disk, DiskError, DiskFile, OpenOptions};
+use disk::{Disk, DiskError, DiskFile, OpenOptions, locked};
 use wire::ids::Offset;
 
 use self::journal::{InstallJournal, JOURNAL_FILE};
 use crate::paths::{SUFFIXES, extents_dir, incoming_dir, parse_base_offset, segment_dir, segment_file};
 use crate::recovery::{self, LogRecoveryReport, has_same_content, reseal};
+use crate::segment::index_rebuild::IndexRebuild;
 use crate::segment::{LogDirContext, has_complete_file};
 use crate::segment_data_file::open_segment;
 use crate::state_snapshot::{LogStateSnapshot, SegmentInfo};
@@ -33,6 +34,8 @@ pub struct IncomingSegmentWriter {
     log_dir: LogDirContext,
     base: Offset,
     file: Arc<dyn DiskFile>,
+    /// The steps that have been validated, with the version of the segment that they expect.
+    validation: Mutex<Option<(SegmentInfo, IndexRebuild)>>,
 }
 
 impl IncomingSegmentWriter {
@@ -61,11 +64,12 @@ impl IncomingSegmentWriter {
             },
             base,
             file,
+            validation: Mutex::default(),
         })
     }
 
     /// Returns the number of bytes downloaded so far, which is where an interrupted download resumes. The
-    /// bytes are validated only in `finish`.
+    /// bytes are validated only once they are complete.
     ///
     /// # Errors
     /// [`LogError::Disk`].
@@ -78,7 +82,27 @@ impl IncomingSegmentWriter {
     /// # Errors
     /// [`LogError::Disk`].
     pub fn write_at(&self, position: u64, bytes: &[u8]) -> Result<(), LogError> {
+        *locked(&self.validation) = None;
         Ok(self.file.write_at(bytes, position)?)
+    }
+
+    /// Validates about `max_bytes` more of the complete segment, which `finish` then need not read. Returns true if
+    /// bytes remain.
+    ///
+    /// # Errors
+    /// Same as [`IncomingSegmentWriter::finish`].
+    pub fn validate_step(&self, info: &SegmentInfo, max_bytes: u64) -> Result<bool, LogError> {
+        let mut rebuild = match self.take_validation(info) {
+            Some(rebuild) => rebuild,
+            None if self.is_finished(info)? => return Ok(false),
+            None => {
+                let file = self.log_dir.open_log(self.base.0, OpenOptions::default())?;
+                IndexRebuild::new(file, info, INDEX_INTERVAL)
+            }
+        };
+        let has_more = self.discard_if_corrupt(rebuild.step(max_bytes))?;
+        *locked(&self.validation) = Some((*info, rebuild));
+        Ok(has_more)
     }
 
     /// Validates the complete segment against the peer's `info`, makes it durable and writes its indexes.
@@ -87,19 +111,31 @@ impl IncomingSegmentWriter {
     /// [`LogError::Corrupt`] if the segment does not match; the downloaded bytes are then deleted so that
     /// they are downloaded again. [`LogError::Disk`].
     pub fn finish(&self, info: &SegmentInfo) -> Result<(), LogError> {
+        if self.is_finished(info)? {
+            return Ok(());
+        }
+        self.discard_if_corrupt(reseal(&self.log_dir, info, INDEX_INTERVAL, self.take_validation(info)))
+            .map(drop)
+    }
+
+    /// An earlier attempt may have finished this segment.
+    fn is_finished(&self, info: &SegmentInfo) -> Result<bool, LogError> {
         if info.base != self.base {
             return Err(LogError::NoSuchRange { segment: info.base });
         }
-        // An earlier attempt may have finished this segment.
         let footer = read_incoming_footer(&*self.log_dir.disk, &self.log_dir.dir, self.base.0);
-        if footer.is_some_and(|footer| has_same_content(&footer, info)) {
-            return Ok(());
-        }
-        let result = reseal(&self.log_dir, info, INDEX_INTERVAL);
+        Ok(footer.is_some_and(|footer| has_same_content(&footer, info)))
+    }
+
+    fn take_validation(&self, info: &SegmentInfo) -> Option<IndexRebuild> {
+        locked(&self.validation).take().filter(|(expected, _)| expected == info).map(|(_, rebuild)| rebuild)
+    }
+
+    fn discard_if_corrupt<T>(&self, result: Result<T, LogError>) -> Result<T, LogError> {
         if let Err(LogError::Corrupt { .. }) = &result {
             self.log_dir.disk.remove(&segment_file(&self.log_dir.dir, self.base.0, "log"))?;
         }
-        result.map(drop)
+        result
     }
 }
 

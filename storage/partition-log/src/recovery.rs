@@ -15,7 +15,8 @@ use crate::log_start_floor_file::{StartOffsetFloor, limit_floor, read_floor};
 use crate::paths::{
     COMPACTING_DIR, extents_dir, floor_file, parse_base_offset, parse_generation, segment_file,
 };
-use crate::segment::{LogDirContext, Segment, load_index, rebuild_index};
+use crate::segment::index_rebuild::IndexRebuild;
+use crate::segment::{LogDirContext, Segment, load_index};
 use crate::segment_append_times;
 use crate::shared_log_state::{ReaderVisibleLogState, SharedLog};
 use crate::state_snapshot::{LogStateSnapshot, RecoveryPoint, SegmentInfo};
@@ -261,19 +262,20 @@ fn open_sealed(
         return Ok(Segment::sealed(log_dir.clone(), found));
     }
     report.segments_rescanned += 1;
-    Ok(Segment::sealed(log_dir.clone(), reseal(log_dir, info, config.index_interval_bytes)?))
+    Ok(Segment::sealed(log_dir.clone(), reseal(log_dir, info, config.index_interval_bytes, None)?))
 }
 
 /// Validates an entire segment against `info`, truncates any trailing bytes, and rebuilds its indexes and
-/// `.sealed` file.
+/// `.sealed` file. It continues a scan of that segment that has `started`.
 pub(crate) fn reseal(
     log_dir: &LogDirContext,
     info: &SegmentInfo,
     index_interval: u32,
+    started: Option<IndexRebuild>,
 ) -> Result<SegmentInfo, LogError> {
     let write = disk::OpenOptions { create: true, write: true, ..disk::OpenOptions::default() };
     let file = log_dir.open_log(info.base.0, write)?;
-    let index = rebuild_index(file.clone(), info, index_interval)?;
+    let index = started.unwrap_or_else(|| IndexRebuild::new(file.clone(), info, index_interval)).finish()?;
     file.set_len(info.len)?;
     file.sync_data()?;
     let (offsets, times) = index.encode_from(0);

@@ -4,6 +4,7 @@ mod damage;
 pub(crate) mod extension;
 mod extension_progress;
 mod extent_copy;
+pub(crate) mod index_rebuild;
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -15,7 +16,8 @@ use wire::ids::Offset;
 use wire::record::append_checksum;
 
 use self::extension_progress::ExtensionProgress;
-use crate::batch_scanner::{BatchScanner, BlockingIoMode, MAX_READ_BYTES, ScanStepOutcome};
+use self::index_rebuild::rebuild_index;
+use crate::batch_scanner::{BatchScanner, BlockingIoMode, MAX_READ_BYTES};
 use crate::cached_range::CachedRange;
 use crate::index::{
     IndexEntry, IndexPrefix, OFFSET_ENTRY_LEN, SegmentIndex, THINNED_INTERVAL_BYTES, TIME_ENTRY_LEN,
@@ -657,45 +659,6 @@ pub(crate) fn load_index(
     let Some(times) = read("timeindex", TIME_ENTRY_LEN)? else { return Ok(None) };
     let checksums = (info.index_crc, info.time_index_crc);
     Ok(SegmentIndex::from_bytes(&offsets, &times, checksums, info.max_timestamp))
-}
-
-/// Reads the entire segment, validates it against `info` and builds a new index.
-pub(crate) fn rebuild_index(
-    file: Arc<dyn DiskFile>,
-    info: &SegmentInfo,
-    interval: u32,
-) -> Result<SegmentIndex, LogError> {
-    let scan = BatchScanner::new(file, info.base.0, info.base.0, 0, info.len);
-    index_batches(scan, SegmentIndex::default(), 0, info, interval)
-}
-
-/// Reads the rest of a segment, and validates it against `info`. `index` and `crc` cover the bytes before `scan`.
-fn index_batches(
-    mut scan: BatchScanner,
-    mut index: SegmentIndex,
-    mut crc: u32,
-    info: &SegmentInfo,
-    interval: u32,
-) -> Result<SegmentIndex, LogError> {
-    let base = info.base.0;
-    loop {
-        let position = scan.position();
-        match scan.next()? {
-            ScanStepOutcome::Batch((header, batch)) => {
-                crc = crc32c::crc32c_append(crc, &batch);
-                let relative = u32::try_from(header.base_offset - base);
-                let (Ok(relative), Ok(position)) = (relative, u32::try_from(position)) else {
-                    return Err(scan.corrupt("the segment is too large"));
-                };
-                index.add_batch(relative, position, header.max_timestamp, interval);
-            }
-            ScanStepOutcome::End | ScanStepOutcome::WouldBlock => break,
-        }
-    }
-    if scan.offset() != info.next.0 || crc != info.crc {
-        return Err(scan.corrupt("segment end offset or checksum does not match the persisted state"));
-    }
-    Ok(index)
 }
 
 /// Returns true if the segment's log file exists and is at least as long as `info` says.

@@ -356,6 +356,28 @@ fn downloaded_segment_with_wrong_checksum_is_rejected() {
 }
 
 #[test]
+fn download_is_validated_in_steps_that_a_write_or_another_version_restarts() {
+    let (_, leader, state) = leader();
+    let follower = host(2);
+    drop(follower.open().unwrap());
+    let info = &state.segments[1];
+    let validated = || {
+        let writer = download(&leader, &follower, info, info.len);
+        let steps = (0..).take_while(|_| writer.validate_step(info, 1).unwrap()).count() + 1;
+        assert_eq!(steps as u64, info.next.0 - info.base.0, "each step has one batch of one record");
+        writer
+    };
+    let other = SegmentInfo { crc: info.crc ^ 1, ..*info };
+    assert!(matches!(validated().finish(&other), Err(LogError::Corrupt { .. })));
+    let writer = validated();
+    writer.write_at(info.len / 2, b"?").unwrap();
+    assert!(matches!(writer.validate_step(info, u64::MAX), Err(LogError::Corrupt { .. })));
+    let writer = validated();
+    writer.finish(info).unwrap();
+    assert!(!writer.validate_step(info, 1).unwrap(), "a finished segment is not read again");
+}
+
+#[test]
 fn downloads_of_deleted_segments_are_pruned() {
     let (_, leader, state) = leader();
     let follower = host(2);

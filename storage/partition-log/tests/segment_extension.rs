@@ -170,6 +170,20 @@ fn segment_with_another_beginning_is_not_extended_twice() {
 }
 
 #[test]
+fn validation_in_steps_continues_after_a_flush_and_restarts_after_an_append() {
+    for (appended, expected_steps) in [(25..25, 7), (25..26, 9)] {
+        let ((leader, state), (follower, mut log)) = (leader(35), with_extents(2, config()));
+        let extension = extend(&leader, &mut log, &state.segments[0], usize::MAX).unwrap();
+        (0..3).for_each(|_| assert!(extension.validate_step(1).unwrap()));
+        write(&mut log, appended);
+        follower.flush(&mut log).unwrap();
+        assert_eq!((0..).take_while(|_| extension.validate_step(1).unwrap()).count() + 1, expected_steps);
+        extension.finish().unwrap();
+        assert_eq!(read_all(&install(&follower, &state).unwrap().0).unwrap(), read_all(&leader).unwrap());
+    }
+}
+
+#[test]
 fn extension_ends_when_its_segment_is_rolled() {
     let (leader, state) = leader(35);
     let (follower, mut log) = with_extents(2, config());

@@ -129,6 +129,28 @@ async fn replays_and_background_work_keep_to_their_shares_while_the_wal_has_a_ba
 }
 
 #[tokio::test(start_paused = true)]
+async fn job_pays_for_the_bytes_that_reached_the_device_but_not_for_long() {
+    let scheduler = DiskScheduler::new(BlockingIoRunner::inline());
+    let transfer = async |jobs, bytes| {
+        let started = Instant::now();
+        for _ in 0..jobs {
+            let job = move || {
+                let options = OpenOptions { create: true, ..OpenOptions::default() };
+                let file = FaultyDisk::without_crashes().open(Path::new("/segment"), options).unwrap();
+                file.zero_range(0, bytes).and_then(|()| file.sync_data()).unwrap();
+            };
+            scheduler.run_within_share(DiskWork::ReplicaCopy, job).await;
+        }
+        started.elapsed()
+    };
+    assert_eq!(transfer(40, 1 << 20).await, Duration::ZERO, "the WAL has no backlog");
+    scheduler.record_wal_write(DeviceRequest { bytes: 2 << 20, latency: Duration::ZERO }, true);
+    assert_eq!(transfer(40, 1 << 20).await.as_secs(), 2);
+    scheduler.wait_for_limit(DiskWork::ReplicaCopy, 1 << 30, None).await;
+    assert_eq!((transfer(40, 0).await, transfer(1, 1 << 20).await), (Duration::ZERO, MAX_WAIT_AFTER_JOB));
+}
+
+#[tokio::test(start_paused = true)]
 async fn many_callers_of_one_user_do_not_crowd_out_another() {
     let (scheduler, started) = (DiskScheduler::new(BlockingIoRunner::inline()), Instant::now());
     scheduler.record_wal_write(DeviceRequest { bytes: 2 << 20, latency: Duration::ZERO }, true);

@@ -5,12 +5,13 @@
 //! If the log applies entries in the meantime, it overwrites them. That does not change them once they
 //! have passed their check (I6).
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
-use disk::{DiskError, DiskFile as _, OpenOptions};
+use disk::{DiskError, DiskFile as _, OpenOptions, locked};
 
 use super::extension_progress::ExtensionProgress;
-use super::{Segment, SegmentKind, has_complete_file, index_batches};
+use super::index_rebuild::IndexRebuild;
+use super::{Segment, SegmentKind, has_complete_file};
 use crate::batch_scanner::BatchScanner;
 use crate::index::{OFFSET_ENTRY_LEN, TIME_ENTRY_LEN};
 use crate::paths::segment_file;
@@ -26,6 +27,17 @@ pub struct SegmentExtension {
     file: Arc<SegmentDataFile>,
     target: SegmentInfo,
     index_interval: u32,
+    validation: Mutex<Option<ExtensionValidation>>,
+}
+
+/// A scan of the downloaded bytes.
+#[derive(Debug)]
+struct ExtensionValidation {
+    /// The length of the segment, at which the scan began.
+    start: u64,
+    /// The entries that the index files have.
+    index_written: usize,
+    rebuild: IndexRebuild,
 }
 
 impl PartitionLog {
@@ -47,7 +59,8 @@ impl PartitionLog {
         );
         drop(state);
         let (shared, index_interval) = (self.shared.clone(), self.config.index_interval_bytes);
-        is_prefix.then_some(SegmentExtension { shared, segment, file, target: *target, index_interval })
+        let (target, validation) = (*target, Mutex::default());
+        is_prefix.then_some(SegmentExtension { shared, segment, file, target, index_interval, validation })
     }
 }
 
@@ -75,6 +88,7 @@ impl SegmentExtension {
         if !(self.segment.len()..=self.downloaded_bytes()).contains(&position) {
             return Err(LogError::NoSuchRange { segment: self.target.base });
         }
+        *locked(&self.validation) = None;
         match self.file.write_at(bytes, position) {
             // An encrypted file reads its last block before a write, which fails if the file was truncated.
             Err(error @ DiskError::ShortRead { .. }) => {
@@ -104,6 +118,18 @@ impl SegmentExtension {
         self.shared.track_failure(self.file.sync_data().map_err(LogError::from))
     }
 
+    /// Validates about `max_bytes` more of the complete download, which `finish` then need not read. Returns true if
+    /// bytes remain. It only reads, so a flush may run at the same time.
+    ///
+    /// # Errors
+    /// Same as [`SegmentExtension::finish`].
+    pub fn validate_step(&self, max_bytes: u64) -> Result<bool, LogError> {
+        let mut validation = self.take_validation()?;
+        let has_more = validation.rebuild.step(max_bytes).map_err(|error| self.fail_validation(error))?;
+        *locked(&self.validation) = Some(validation);
+        Ok(has_more)
+    }
+
     /// Validates the downloaded bytes, and makes them durable together with the target's indexes and footer. It reads
     /// nothing that the segment already had, because the segment's checksum stands for those bytes. No
     /// [`crate::FlushPlan`] of the log may run at the same time.
@@ -114,18 +140,8 @@ impl SegmentExtension {
     /// [`SegmentExtension::sync`].
     pub fn finish(&self) -> Result<(), LogError> {
         let (log_dir, base) = (&self.segment.log_dir, self.segment.base);
-        let state = self.segment.lock();
-        let (index, index_written) = match &state.kind {
-            SegmentKind::Growing { index, index_written, .. } if state.len <= self.target.len => {
-                (index.clone(), index_written.entries)
-            }
-            _ => return Err(LogError::NoSuchRange { segment: self.target.base }),
-        };
-        let (scan, crc) =
-            (BatchScanner::new(self.file.clone(), base, state.next, state.len, self.target.len), state.crc);
-        drop(state);
-        let index = index_batches(scan, index, crc, &self.target, self.index_interval)
-            .map_err(|error| if error.is_resource_exhausted() { error } else { self.fail(error) })?;
+        let ExtensionValidation { index_written, rebuild, .. } = self.take_validation()?;
+        let index = rebuild.finish().map_err(|error| self.fail_validation(error))?;
         if !has_complete_file(&log_dir.disk, &log_dir.dir, &self.target)? {
             let path = self.file.path().to_path_buf();
             return Err(self.fail(self.segment.to_read_error(DiskError::NotFound { path })));
@@ -145,6 +161,28 @@ impl SegmentExtension {
         log_dir.disk.sync_dir(&log_dir.dir)?;
         self.segment.lock().extension = ExtensionProgress::VerifiedUpTo(self.target.len);
         Ok(())
+    }
+
+    /// Continues the earlier steps, unless the log has since appended, and thus overwritten bytes that they have read.
+    fn take_validation(&self) -> Result<ExtensionValidation, LogError> {
+        let (earlier, state) = (locked(&self.validation).take(), self.segment.lock());
+        let (index, index_written) = match &state.kind {
+            SegmentKind::Growing { index, index_written, .. } if state.len <= self.target.len => {
+                (index, index_written.entries)
+            }
+            _ => return Err(LogError::NoSuchRange { segment: self.target.base }),
+        };
+        let rebuild = earlier.filter(|earlier| earlier.start == state.len).map(|earlier| earlier.rebuild);
+        let rebuild = rebuild.unwrap_or_else(|| {
+            let (file, base) = (self.file.clone(), self.segment.base);
+            let scan = BatchScanner::new(file, base, state.next, state.len, self.target.len);
+            IndexRebuild::resume(scan, index.clone(), state.crc, &self.target, self.index_interval)
+        });
+        Ok(ExtensionValidation { start: state.len, index_written, rebuild })
+    }
+
+    fn fail_validation(&self, error: LogError) -> LogError {
+        if error.is_resource_exhausted() { error } else { self.fail(error) }
     }
 
     fn fail(&self, error: LogError) -> LogError {

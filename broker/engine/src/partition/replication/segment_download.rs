@@ -32,6 +32,7 @@ use crate::runtime::{DiskScheduler, DiskWork, InternalBrokerEvent, format_error_
 /// The ranges that one copy has in flight. They match the window of Raft replication, so that a copy is not slower
 /// than the writes on a link with a long round trip.
 const MAX_RANGES_IN_FLIGHT: usize = 4;
+const VALIDATION_STEP_BYTES: u64 = MAX_RANGE_BYTES as u64;
 
 /// What the copies of all replicas of a broker share.
 #[derive(Debug)]
@@ -203,12 +204,33 @@ impl SnapshotDownload {
             copy.record_range(count);
             self.log.env.probe.emit(|replica| InternalBrokerEvent::RangeDownloaded { replica });
         }
+        self.validate(segment, &destination, work).await?;
         let _files = self.lock_files(&destination).await?;
         self.store(work, move || match destination {
             SegmentDestination::Active(local) => local.finish(),
             SegmentDestination::Incoming(writer) => writer.finish(&segment),
         })
         .await
+    }
+
+    /// Reads the pulled bytes back in steps. Those that have left the page cache count toward the share of `work`.
+    async fn validate(
+        &self,
+        segment: SegmentInfo,
+        destination: &SegmentDestination,
+        work: DiskWork,
+    ) -> io::Result<()> {
+        while !self.abandoned.is_cancelled() {
+            let file = destination.clone();
+            let step = self.resources.disk_scheduler.run_within_share(work, move || match file {
+                SegmentDestination::Active(local) => local.validate_step(VALIDATION_STEP_BYTES),
+                SegmentDestination::Incoming(writer) => writer.validate_step(&segment, VALIDATION_STEP_BYTES),
+            });
+            if !step.await.map_err(|error| self.handle_storage_error(error))? {
+                return Ok(());
+            }
+        }
+        Err(abandoned_error())
     }
 
     /// Yields the ranges of a segment from `position` on, in order.
@@ -263,25 +285,30 @@ impl SnapshotDownload {
         if self.abandoned.is_cancelled() { Err(abandoned_error()) } else { Ok(files) }
     }
 
-    /// Runs a file operation, and stops the broker if a write or sync failed: the file contents are then unknown, and a
-    /// later successful sync proves nothing (I3). Resource exhaustion and invalid data from the peer are not fatal,
-    /// because the leader will offer the snapshot again.
     async fn store<T: Send + 'static>(
         &self,
         work: DiskWork,
         operation: impl FnOnce() -> Result<T, LogError> + Send + 'static,
     ) -> io::Result<T> {
-        self.resources.disk_scheduler.run(work, operation).await.map_err(|error| {
-            if let LogError::Disk(cause) = &error
-                && is_fatal(cause)
-            {
-                let group = self.log.group();
-                self.log.stop_broker(&format!(
-                    "failed to store pulled segments of group {group}: {error}: {cause}"
-                ));
-            }
-            io::Error::other(error)
-        })
+        self.resources
+            .disk_scheduler
+            .run(work, operation)
+            .await
+            .map_err(|error| self.handle_storage_error(error))
+    }
+
+    /// Stops the broker if a write or sync failed: the file contents are then unknown, and a later successful sync proves
+    /// nothing (I3). Resource exhaustion and invalid data from the peer are not fatal, because the leader will offer the
+    /// snapshot again.
+    fn handle_storage_error(&self, error: LogError) -> io::Error {
+        if let LogError::Disk(cause) = &error
+            && is_fatal(cause)
+        {
+            let group = self.log.group();
+            self.log
+                .stop_broker(&format!("failed to store pulled segments of group {group}: {error}: {cause}"));
+        }
+        io::Error::other(error)
     }
 }
 

@@ -196,7 +196,7 @@ impl SnapshotExchange for ReplicaSnapshotTransfer {
             let reader = log.reader();
             let task_reader = reader.clone();
             let work = if range.is_follow_up { DiskWork::CatchUp } else { DiskWork::ReplicaCopy };
-            let read = scheduler.run(work, move || match length {
+            let read = scheduler.run_within_share(work, move || match length {
                 0 => task_reader.verify_segment(range.base).map(|()| Bytes::new()),
                 _ => task_reader.read_segment_range(range.base, range.generation, range.position, length),
             });
