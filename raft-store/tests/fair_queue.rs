@@ -112,6 +112,17 @@ async fn barrier_waits_for_exactly_the_requests_that_it_covers() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn backlog_is_reported_also_if_no_write_has_finished_since_the_last_sample() {
+    let mut wal = SteppedWal::new(1 << 30).await;
+    wal.append(1, 100, BULK_ENTRY_BYTES).await;
+    wal.write();
+    let fastest_with_backlog = || wal.wal.sample_write_latency().unwrap().fastest_with_backlog;
+    assert_eq!(fastest_with_backlog(), Some(Duration::ZERO));
+    tokio::time::advance(Duration::from_millis(500)).await;
+    assert_eq!(fastest_with_backlog(), Some(Duration::from_millis(500)));
+}
+
+#[tokio::test(start_paused = true)]
 async fn only_heavy_groups_wait_in_front_of_a_backlog_and_not_for_a_hung_disk() {
     let mut wal = SteppedWal::new(1 << 30).await;
     wal.append(2, 1, BULK_ENTRY_BYTES).await;

@@ -85,7 +85,8 @@ pub(crate) struct RequestQueue {
 pub struct WriteLatencySample {
     /// The mean duration of the writes, weighted by their duration.
     pub latency: Duration,
-    /// The duration of the fastest write, if more was queued than fits into one.
+    /// The duration of the fastest write, if more was queued than fits into one. If none has finished, that of the
+    /// pending one so far.
     pub fastest_with_backlog: Option<Duration>,
 }
 
@@ -200,8 +201,9 @@ impl RequestQueue {
         let mut state = self.lock();
         state.add_pending_latency();
         let (sum, squares) = std::mem::take(&mut state.latency_sums);
-        let had_backlog = std::mem::take(&mut state.had_backlog);
-        let fastest_with_backlog = state.fastest_write.take().filter(|_| had_backlog);
+        let had_backlog = std::mem::take(&mut state.had_backlog) || state.is_saturated();
+        let pending_write = state.pending_since.map(|since| since.elapsed());
+        let fastest_with_backlog = state.fastest_write.take().or(pending_write).filter(|_| had_backlog);
         Some(WriteLatencySample {
             latency: Duration::try_from_secs_f64(squares / sum).ok()?,
             fastest_with_backlog,

@@ -116,11 +116,13 @@ impl PerformanceMonitor {
             successors.filter_map(|broker| self.peers.performance.peer(*broker).report).collect();
         let mut evaluated = PerformanceReport { latencies_us: self.samples[1].latencies_us, ..report };
         if let Some(fastest_write) = self.samples[1].fastest_write_with_backlog {
-            evaluated.discount_saturation(fastest_write, &reports);
+            evaluated.discount_saturation(fastest_write, self.wal_share(), &reports);
         }
         let evidence =
             evaluated.find_slowness(&reports, brokers).filter(|_| self.peers.config.demotes_when_slow);
-        tracing::trace!(?evaluated, ?reports, "compared this broker with its peers");
+        if evidence.is_some() {
+            tracing::debug!(?evaluated, ?reports, "this broker was slower than its peers");
+        }
         self.evidence = evidence.or(self.evidence);
 
         let previous_percent = self.policy.leadership_percent();
@@ -146,6 +148,15 @@ impl PerformanceMonitor {
         });
         if report.leadership_percent != previous_percent {
             log_change(demotion, report.leadership_percent);
+        }
+    }
+
+    /// Returns the WAL's part of the bytes in the evaluated sample and its neighbors, or 1 if the disk has moved none.
+    fn wal_share(&self) -> f64 {
+        let (newest, oldest) = (self.samples[0], self.samples[REPORTED_SAMPLES.min(self.samples.len() - 1)]);
+        match newest.disk_bytes - oldest.disk_bytes {
+            0 => 1.0,
+            disk_bytes => (newest.wal_bytes - oldest.wal_bytes) as f64 / disk_bytes as f64,
         }
     }
 

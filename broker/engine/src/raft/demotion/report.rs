@@ -13,8 +13,10 @@ const SLOWNESS_FACTOR: f64 = 3.0;
 /// Differences of latency below these margins are not worth a leader change. Links also queue behind appends.
 const LOCAL_MARGIN_US: f64 = 20_000.0;
 const LINK_MARGIN_US: f64 = 50_000.0;
-/// The most that a write of the WAL waits for the requests that the disk scheduler allows on a saturated volume.
-const SATURATION_DELAY_US: u32 = 150_000;
+/// The time that a full write of the WAL may need on a saturated volume that has no other user.
+const SATURATED_WRITE_TIME: Duration = Duration::from_millis(150);
+/// The disk scheduler leaves a WAL with a backlog more than this part of the bytes. One that gets less is stuck.
+const MIN_WAL_SHARE: f64 = 0.25;
 /// These loads slow down no machine. They are added to both sides of a ratio, so that idle brokers count as equal.
 const IDLE_CPU_PERMILLE: f64 = 100.0;
 const IDLE_DISK_KIB_PER_SECOND: f64 = 4_096.0;
@@ -82,13 +84,17 @@ impl PerformanceReport {
     /// Removes the queueing delay from the latency of a disk that has a backlog, but moves about as much data as half of
     /// its peers. It is at its limit, and not faulty. Of several equal volumes, one always gets there first.
     ///
-    /// The delay varies, so half of even the `fastest_write` is the disk's own latency.
-    pub(super) fn discount_saturation(&mut self, fastest_write: Duration, peers: &[Self]) {
+    /// The WAL has had `wal_share` of the bytes, and has waited for other users during the rest of the time. The delay
+    /// varies, so at most half of even the `fastest_write` is the disk's own latency.
+    pub(super) fn discount_saturation(&mut self, fastest_write: Duration, wal_share: f64, peers: &[Self]) {
         let own = u64::from(self.disk_kib_per_second);
         let matched = peers.iter().filter(|peer| own >= u64::from(peer.disk_kib_per_second) * 3 / 4);
         if 2 * matched.count() >= peers.len() {
             let latency = &mut self.latencies_us[MeasuredResource::Disk as usize];
-            *latency = latency.saturating_sub(SATURATION_DELAY_US).max(to_micros(fastest_write / 2));
+            let share = wal_share.max(MIN_WAL_SHARE);
+            let own_part = Duration::from_micros((*latency).into()).mul_f64(share);
+            let floor = fastest_write.mul_f64(share.min(0.5));
+            *latency = to_micros(own_part.saturating_sub(SATURATED_WRITE_TIME).max(floor));
         }
     }
 
@@ -200,7 +206,7 @@ mod tests {
     fn volume_with_a_backlog_is_slow_only_if_it_delivers_less_or_takes_very_long() {
         let peers = [disk(5, 120), disk(5, 120), disk(5, 120), disk(0, 0)];
         let is_slow = |(mut report, fastest_ms): (PerformanceReport, u64)| {
-            report.discount_saturation(Duration::from_millis(fastest_ms), &peers);
+            report.discount_saturation(Duration::from_millis(fastest_ms), 1.0, &peers);
             report.find_slowness(&peers, 5).is_some()
         };
         assert!(!is_slow((disk(120, 118), 40)));
@@ -208,6 +214,18 @@ mod tests {
             [(disk(120, 40), 40), (disk(300, 118), 40), (disk(120, 118), 100)].map(is_slow),
             [true; 3]
         );
+    }
+
+    #[test]
+    fn wait_behind_other_users_of_a_small_volume_is_not_slowness() {
+        let peers = [disk(30, 48); 2];
+        let is_slow = |(latency_ms, fastest_ms, wal_share): (u32, u64, f64)| {
+            let mut report = disk(latency_ms, 50);
+            report.discount_saturation(Duration::from_millis(fastest_ms), wal_share, &peers);
+            report.find_slowness(&peers, 3).is_some()
+        };
+        assert_eq!([(540, 100, 0.3), (350, 300, 0.3)].map(is_slow), [false; 2]);
+        assert_eq!([(540, 100, 0.9), (350, 300, 0.9), (1_000, 1_000, 0.0)].map(is_slow), [true; 3]);
     }
 
     #[test]
