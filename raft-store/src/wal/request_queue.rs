@@ -85,8 +85,8 @@ pub(crate) struct RequestQueue {
 pub struct WriteLatencySample {
     /// The mean duration of the writes, weighted by their duration.
     pub latency: Duration,
-    /// The duration of the fastest write, if more was queued than fits into one. If none has finished, that of the
-    /// pending one so far.
+    /// The duration of the fastest write, or of the pending one if none has finished. Set only if more was queued than
+    /// fits into one write, or the WAL is saturated now.
     pub fastest_with_backlog: Option<Duration>,
 }
 

@@ -95,8 +95,8 @@ impl DiskScheduler {
         self.run_and_count(work, job).await.0
     }
 
-    /// Like [`DiskScheduler::run`], for reads that the page cache may serve. It then [waits](Self::wait_for_limit) until
-    /// the share of its class covers the bytes that came from the device.
+    /// Like [`DiskScheduler::run`], for reads that the page cache may serve. It then [waits](Self::wait_for_limit) for a
+    /// grant of the bytes that came from the device. After five seconds without one, they are free.
     pub async fn run_within_share<T, F>(&self, work: DiskWork, job: F) -> T
     where
         T: Send + 'static,

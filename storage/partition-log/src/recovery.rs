@@ -276,6 +276,14 @@ pub(crate) fn reseal(
     let write = disk::OpenOptions { create: true, write: true, ..disk::OpenOptions::default() };
     let file = log_dir.open_log(info.base.0, write)?;
     let index = started.unwrap_or_else(|| IndexRebuild::new(file.clone(), info, index_interval)).finish()?;
+    // An earlier scan has read through its own descriptor.
+    if file.len()? < info.len {
+        return Err(LogError::Corrupt {
+            segment: info.base,
+            offset: info.base,
+            reason: "the log file is too short",
+        });
+    }
     file.set_len(info.len)?;
     file.sync_data()?;
     let (offsets, times) = index.encode_from(0);

@@ -373,6 +373,9 @@ fn download_is_validated_in_steps_that_a_write_or_another_version_restarts() {
     writer.write_at(info.len / 2, b"?").unwrap();
     assert!(matches!(writer.validate_step(info, u64::MAX), Err(LogError::Corrupt { .. })));
     let writer = validated();
+    follower.disk.remove(&info.log_file(&follower.dir.join("incoming"))).unwrap();
+    assert!(matches!(writer.finish(info), Err(LogError::Corrupt { .. })), "the validated file is gone");
+    let writer = validated();
     writer.finish(info).unwrap();
     assert!(!writer.validate_step(info, 1).unwrap(), "a finished segment is not read again");
 }

@@ -175,7 +175,7 @@ fn validation_in_steps_continues_after_a_flush_and_restarts_after_an_append() {
         let ((leader, state), (follower, mut log)) = (leader(35), with_extents(2, config()));
         let extension = extend(&leader, &mut log, &state.segments[0], usize::MAX).unwrap();
         (0..3).for_each(|_| assert!(extension.validate_step(1).unwrap()));
-        write(&mut log, appended);
+        appended.for_each(|number| _ = append(&mut log, &input(number)).unwrap());
         follower.flush(&mut log).unwrap();
         assert_eq!((0..).take_while(|_| extension.validate_step(1).unwrap()).count() + 1, expected_steps);
         extension.finish().unwrap();
@@ -200,6 +200,21 @@ fn extension_ends_when_its_segment_is_rolled() {
     assert_eq!(file.len().unwrap(), log.size_bytes(), "sealing removes the downloaded bytes");
     follower.disk.crash();
     assert_eq!(read_all(&follower.open().unwrap().0).unwrap(), before);
+}
+
+#[test]
+fn validation_beside_the_sealing_of_its_segment_reports_no_corruption() {
+    let (leader, state) = leader(35);
+    let (follower, mut log) = with_extents(2, config());
+    let extension = extend(&leader, &mut log, &state.segments[0], usize::MAX).unwrap();
+    log.close_segment(state.segments[0].base).unwrap();
+    // The flush has removed the downloaded bytes by the time that it opens the index.
+    follower.disk.set_hook(|op| match op.path.extension() {
+        Some(extension) if extension == "index" && op.kind == OpKind::Open => FaultAction::Full,
+        _ => FaultAction::Proceed,
+    });
+    follower.flush(&mut log).unwrap_err();
+    assert!(matches!(extension.validate_step(1), Err(LogError::NoSuchRange { .. })));
 }
 
 #[test]

@@ -143,9 +143,9 @@ async fn job_pays_for_the_bytes_that_reached_the_device_but_not_for_long() {
         }
         started.elapsed()
     };
-    assert_eq!(transfer(40, 1 << 20).await, Duration::ZERO, "the WAL has no backlog");
+    assert_eq!(transfer(5, 1 << 20).await, Duration::ZERO, "the WAL has no backlog");
     scheduler.record_wal_write(DeviceRequest { bytes: 2 << 20, latency: Duration::ZERO }, true);
-    assert_eq!(transfer(40, 1 << 20).await.as_secs(), 2);
+    assert_eq!(transfer(20, 1 << 20).await.as_secs(), 1, "an eighth of 125 MiB/s");
     scheduler.wait_for_limit(DiskWork::ReplicaCopy, 1 << 30, None).await;
     assert_eq!((transfer(40, 0).await, transfer(1, 1 << 20).await), (Duration::ZERO, MAX_WAIT_AFTER_JOB));
 }

@@ -136,7 +136,7 @@ impl SegmentExtension {
     ///
     /// # Errors
     /// [`LogError::Corrupt`] or [`LogError::Unreadable`] if the result is not the target; the segment then accepts no
-    /// further extension. [`LogError::NoSuchRange`] if it was sealed or has outgrown the target. Otherwise like
+    /// further extension. [`LogError::NoSuchRange`] if it was rolled or has outgrown the target. Otherwise like
     /// [`SegmentExtension::sync`].
     pub fn finish(&self) -> Result<(), LogError> {
         let (log_dir, base) = (&self.segment.log_dir, self.segment.base);
@@ -182,7 +182,13 @@ impl SegmentExtension {
     }
 
     fn fail_validation(&self, error: LogError) -> LogError {
-        if error.is_resource_exhausted() { error } else { self.fail(error) }
+        // Sealing a rolled segment removes the downloaded bytes, which is no corruption.
+        let is_rolled = self.shared.view().segments.keys().next_back() != Some(&self.segment.base);
+        match error {
+            _ if error.is_resource_exhausted() => error,
+            _ if is_rolled => self.fail(LogError::NoSuchRange { segment: self.target.base }),
+            _ => self.fail(error),
+        }
     }
 
     fn fail(&self, error: LogError) -> LogError {

@@ -32,6 +32,7 @@ use crate::runtime::{DiskScheduler, DiskWork, InternalBrokerEvent, format_error_
 /// The ranges that one copy has in flight. They match the window of Raft replication, so that a copy is not slower
 /// than the writes on a link with a long round trip.
 const MAX_RANGES_IN_FLIGHT: usize = 4;
+/// A step of a validation takes as much of the share as a range, so it holds up the other copies no longer.
 const VALIDATION_STEP_BYTES: u64 = MAX_RANGE_BYTES as u64;
 
 /// What the copies of all replicas of a broker share.

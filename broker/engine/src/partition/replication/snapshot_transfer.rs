@@ -196,11 +196,16 @@ impl SnapshotExchange for ReplicaSnapshotTransfer {
             let reader = log.reader();
             let task_reader = reader.clone();
             let work = if range.is_follow_up { DiskWork::CatchUp } else { DiskWork::ReplicaCopy };
-            let read = scheduler.run_within_share(work, move || match length {
+            let read = move || match length {
                 0 => task_reader.verify_segment(range.base).map(|()| Bytes::new()),
                 _ => task_reader.read_segment_range(range.base, range.generation, range.position, length),
-            });
-            match read.await {
+            };
+            let result = match length {
+                // The other copies would have to wait until the share has covered a whole segment.
+                0 => scheduler.run(work, read).await,
+                _ => scheduler.run_within_share(work, read).await,
+            };
+            match result {
                 Ok(bytes) => Ok(bytes),
                 Err(error) => {
                     if !log.is_replaced(&reader).await {

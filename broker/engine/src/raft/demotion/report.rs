@@ -15,8 +15,9 @@ const LOCAL_MARGIN_US: f64 = 20_000.0;
 const LINK_MARGIN_US: f64 = 50_000.0;
 /// The time that a full write of the WAL may need on a saturated volume that has no other user.
 const SATURATED_WRITE_TIME: Duration = Duration::from_millis(150);
-/// The disk scheduler leaves a WAL with a backlog more than this part of the bytes. One that gets less is stuck.
-const MIN_WAL_SHARE: f64 = 0.25;
+/// The disk scheduler leaves a WAL with a backlog more than this part of the bytes. If it gets less, other users are
+/// not the cause.
+const MIN_WAL_SHARE: f64 = 0.125;
 /// These loads slow down no machine. They are added to both sides of a ratio, so that idle brokers count as equal.
 const IDLE_CPU_PERMILLE: f64 = 100.0;
 const IDLE_DISK_KIB_PER_SECOND: f64 = 4_096.0;
@@ -91,7 +92,7 @@ impl PerformanceReport {
         let matched = peers.iter().filter(|peer| own >= u64::from(peer.disk_kib_per_second) * 3 / 4);
         if 2 * matched.count() >= peers.len() {
             let latency = &mut self.latencies_us[MeasuredResource::Disk as usize];
-            let share = wal_share.max(MIN_WAL_SHARE);
+            let share = if (MIN_WAL_SHARE..1.0).contains(&wal_share) { wal_share } else { 1.0 };
             let own_part = Duration::from_micros((*latency).into()).mul_f64(share);
             let floor = fastest_write.mul_f64(share.min(0.5));
             *latency = to_micros(own_part.saturating_sub(SATURATED_WRITE_TIME).max(floor));
@@ -225,7 +226,7 @@ mod tests {
             report.find_slowness(&peers, 3).is_some()
         };
         assert_eq!([(540, 100, 0.3), (350, 300, 0.3)].map(is_slow), [false; 2]);
-        assert_eq!([(540, 100, 0.9), (350, 300, 0.9), (1_000, 1_000, 0.0)].map(is_slow), [true; 3]);
+        assert_eq!([(540, 100, 0.9), (350, 300, 0.9), (400, 400, 0.1)].map(is_slow), [true; 3]);
     }
 
     #[test]
