@@ -175,7 +175,7 @@ fn validation_in_steps_continues_after_a_flush_and_restarts_after_an_append() {
         let ((leader, state), (follower, mut log)) = (leader(35), with_extents(2, config()));
         let extension = extend(&leader, &mut log, &state.segments[0], usize::MAX).unwrap();
         (0..3).for_each(|_| assert!(extension.validate_step(1).unwrap()));
-        appended.for_each(|number| _ = append(&mut log, &input(number)).unwrap());
+        appended.for_each(|number| append(&mut log, &input(number)).unwrap());
         follower.flush(&mut log).unwrap();
         assert_eq!((0..).take_while(|_| extension.validate_step(1).unwrap()).count() + 1, expected_steps);
         extension.finish().unwrap();
