@@ -90,6 +90,8 @@ pub(super) struct MachineState {
     pub(super) skips_fsync: bool,
     /// True if the broker starts with the settings of the liveness phase.
     pub(super) has_liveness_settings: bool,
+    /// The broker's `node.rack`.
+    pub(super) rack: &'static str,
     /// Cancelled to shut the broker down gracefully.
     pub(super) stop: CancellationToken,
     /// The response to the latest `health_request`; `None` while it is pending.
@@ -156,6 +158,7 @@ impl SimBrokerMachine {
             disk_replaced: false,
             skips_fsync: false,
             has_liveness_settings: false,
+            rack: "",
             stop: CancellationToken::new(),
             health_problems: None,
             images: None,
@@ -236,6 +239,7 @@ impl SimBrokerMachine {
     fn config(&self) -> BrokerConfig {
         let mut config = BrokerConfig::default();
         config.node.id = self.id;
+        config.node.rack = self.state().rack.to_owned();
         let bootstrap = &self.context.plan.bootstrap;
         // A cluster's only seed broker must know the other brokers when it restarts with an empty or outdated
         // disk. Otherwise, while partitioned from them, it could not discover that the cluster exists and

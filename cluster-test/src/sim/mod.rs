@@ -25,11 +25,12 @@
 //! broker may lose durable data.
 //!
 //! [`run_mirror_seed`] runs two clusters with a mirror between them, and has its own faults and checks.
-//! [`run_link_fault_seed`] runs one combination of broken links.
+//! [`run_link_fault_seed`] runs one combination of broken links, and [`run_scenario_seed`] one scripted fault.
 //!
 //! **Not covered:** threads and memory ordering, because everything runs in one thread; the kernel, because
 //! disks are simulated by `disk::faulty`; and real sockets, files and processes, which have their own tests.
 
+mod bandwidth_limit;
 mod broker_logs_to_trace;
 mod broker_machine;
 mod client_machine_tasks;
@@ -42,6 +43,7 @@ mod fault_trigger_points;
 mod firewall;
 mod health_surfaces;
 mod history;
+mod http_client;
 mod initial_partition_states;
 mod kafka_client;
 mod kafka_transaction;
@@ -64,9 +66,11 @@ mod remote_storage;
 mod run_one_seed;
 mod run_phase_signals;
 mod run_types;
+mod scenarios;
 mod schema_ledger;
 mod sim_cluster;
 mod simulated_operator;
+mod sticky_kafka_client;
 mod trace;
 mod transfer_meter;
 mod workload_kind;
@@ -80,4 +84,5 @@ pub use liveness::fault::LastingFault;
 pub use mirror::run_mirror_seed;
 pub use run_one_seed::{SeedReportWithTrace, run_seed};
 pub use run_types::{SeedReport, SimConfig};
+pub use scenarios::{Scenario, run_scenario_seed};
 pub use workload_kind::WorkloadKind;

@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::path::PathBuf;
 
 use clap::Parser;
-use cluster_test::sim::{FaultKind, LastingFault, WorkloadKind};
+use cluster_test::sim::{FaultKind, LastingFault, Scenario, WorkloadKind};
 use mutant::{ALL, MutantInfo};
 
 /// Error message for a build without the `mutants` feature.
@@ -74,6 +74,9 @@ pub(crate) struct Args {
     /// combinations. In the next 576 seeds, the links flap first.
     #[arg(long, conflicts_with_all = ["with", "workloads", "queues", "tiered", "mirror", "liveness", "history"])]
     pub(crate) links: bool,
+    /// Runs a scripted fault of zones or links, whose details and cluster size the seed selects.
+    #[arg(long, conflicts_with_all = ["with", "workloads", "queues", "tiered", "mirror", "liveness", "history", "links"])]
+    pub(crate) scenario: Option<Scenario>,
     /// Runs one seed in this process and prints its report; used for child processes.
     #[arg(long, value_name = "SEED", hide = true, value_parser = parse_seed)]
     one: Option<u64>,

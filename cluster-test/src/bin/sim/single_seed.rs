@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use cluster_test::harness::{print, print_err};
-use cluster_test::sim::{SimConfig, run_history_seed, run_link_fault_seed, run_mirror_seed, run_seed};
+use cluster_test::sim::{
+    SimConfig, run_history_seed, run_link_fault_seed, run_mirror_seed, run_scenario_seed, run_seed,
+};
 use rustix::process::{Signal, set_parent_process_death_signal};
 use verify::history::HistoryEvent;
 
@@ -40,6 +42,8 @@ pub(crate) fn run(args: &Args, seed: u64, replay: bool) -> Result<bool> {
     };
     let outcome = if args.mirror {
         run_mirror_seed(seed, &config)
+    } else if let Some(scenario) = args.scenario {
+        run_scenario_seed(scenario, seed, &config)
     } else if args.links {
         run_link_fault_seed(seed, &config)
     } else if args.history {

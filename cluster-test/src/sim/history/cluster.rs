@@ -23,10 +23,10 @@ const RESTART_REASONS: [&str; 2] = ["was declared lost", "the cluster was recove
 
 pub(in crate::sim) struct HistoryCluster {
     pub(in crate::sim) world: World,
-    pub(super) random: Random,
+    pub(in crate::sim) random: Random,
     pub(super) ledger: Rc<RecordLedger>,
     /// The number of brokers that have been added so far.
-    pub(super) size: u32,
+    pub(in crate::sim) size: u32,
     pub(super) has_fsync: bool,
     client_count: u32,
 }
@@ -43,7 +43,7 @@ impl HistoryCluster {
     }
 
     /// Returns the brokers of the cluster in random order.
-    pub(super) fn shuffled_brokers(&self) -> Vec<Arc<SimBrokerMachine>> {
+    pub(in crate::sim) fn shuffled_brokers(&self) -> Vec<Arc<SimBrokerMachine>> {
         let mut machines: Vec<_> = (1..=self.size).map(|id| self.world.machine(id)).collect();
         machines.sort_by_cached_key(|_| self.random.u64());
         machines

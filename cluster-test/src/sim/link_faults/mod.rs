@@ -4,7 +4,6 @@
 //! invariants must hold, the healed cluster must become healthy, and no acknowledged record may be lost.
 
 mod case;
-mod sticky_kafka_client;
 mod workload;
 
 use std::rc::Rc;

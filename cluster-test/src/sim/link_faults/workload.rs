@@ -7,15 +7,12 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use client::{NewTopic, ProducerRecord};
 use futures::future::try_join_all;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::{sleep, timeout};
-use turmoil::net::TcpStream;
 
 use super::case::LinkFaultCase;
-use super::sticky_kafka_client::StickyKafkaClient;
-use crate::sim::broker_machine::HTTP_PORT;
+use crate::sim::http_client::{call_http, check_ready, has_withdrawn};
 use crate::sim::optional_workloads::workload_client::{WorkloadClient, retry};
-use crate::sim::sim_cluster::SimCluster;
+use crate::sim::sticky_kafka_client::StickyKafkaClient;
 
 /// The leaders of the busy topic always have a lease. The idle topic gets no record until the clients are checked.
 const BUSY_TOPIC: &str = "busy";
@@ -90,8 +87,7 @@ impl LinkFaultWorkload {
     async fn record_withdrawals(&self, broker: u32) -> Result<()> {
         let mut was_withdrawn = false;
         loop {
-            let is_withdrawn =
-                check_ready(broker).await.is_err_and(|error| error.to_string().contains("has withdrawn"));
+            let is_withdrawn = has_withdrawn(broker).await;
             if !std::mem::replace(&mut was_withdrawn, is_withdrawn) && is_withdrawn {
                 self.withdrawals.borrow_mut().push(broker);
             }
@@ -192,24 +188,4 @@ impl PartitionWorkload {
         }
         Ok(())
     }
-}
-
-async fn check_ready(broker: u32) -> Result<()> {
-    call_http(broker, "GET /health/ready", "").await
-}
-
-/// Fails with the response unless its status is 200.
-async fn call_http(broker: u32, request_line: &str, body: &str) -> Result<()> {
-    let (host, length) = (SimCluster::Original.host_name(broker), body.len());
-    let headers = format!(
-        "host: {host}\r\nconnection: close\r\ncontent-type: application/json\r\ncontent-length: {length}"
-    );
-    let mut stream = TcpStream::connect(format!("{host}:{HTTP_PORT}")).await?;
-    stream.write_all(format!("{request_line} HTTP/1.1\r\n{headers}\r\n\r\n{body}").as_bytes()).await?;
-    let mut response = String::new();
-    timeout(CLIENT_TIMEOUT, stream.read_to_string(&mut response))
-        .await
-        .with_context(|| format!("{request_line} on {host}"))??;
-    ensure!(response.starts_with("HTTP/1.1 200"), "{request_line} on {host}: {response:?}");
-    Ok(())
 }

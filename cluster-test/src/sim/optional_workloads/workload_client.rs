@@ -1,5 +1,6 @@
 //! The client, the producer and the retry loops that the optional workloads have in common.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
@@ -10,6 +11,8 @@ use client::{
 use engine::runtime::Random;
 use tokio::time::{Instant, sleep};
 
+use crate::sim::network_adapters::SingleBrokerConnector;
+use crate::sim::sim_cluster::SimCluster;
 use crate::sim::workload_plan::REPLICATION_FACTOR;
 
 /// Timeout for each step that a healthy cluster must complete, in simulated time.
@@ -35,6 +38,12 @@ impl WorkloadClient {
             ..ProducerConfig::default()
         })?;
         Ok(Self { random: Random::from_seed(config.random_seed.unwrap_or_default()), config, sdk, producer })
+    }
+
+    /// Returns a client that sends all its requests to one broker.
+    pub(in crate::sim) fn connect_to(&self, broker: u32) -> Result<Client> {
+        let connect = Arc::new(SingleBrokerConnector(SimCluster::Original.grpc_address(broker)));
+        Ok(Client::start(ClientConfig { connect, ..self.config.clone() })?)
     }
 
     pub(in crate::sim) async fn create_topic(&self, topic: NewTopic) -> Result<()> {

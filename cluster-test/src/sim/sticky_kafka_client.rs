@@ -18,6 +18,8 @@ use crate::sim::sim_cluster::SimCluster;
 const PRODUCE: (i16, i16) = (0, 3);
 const FETCH: (i16, i16) = (1, 4);
 const METADATA: (i16, i16) = (3, 1);
+/// No transactional ID, `acks=all`, and a timeout of 30 s.
+const PRODUCE_PREFIX: [u8; 8] = [0xff, 0xff, 0xff, 0xff, 0, 0, 0x75, 0x30];
 const RETRY_BACKOFF: Duration = Duration::from_millis(100);
 
 pub(super) struct StickyKafkaClient {
@@ -43,13 +45,12 @@ impl StickyKafkaClient {
 
     /// Writes a record with `acks=all`, and returns its offset.
     pub(super) async fn produce(&mut self, value: u64) -> Result<u64> {
-        let mut builder = RecordBatchBuilder::new(Compression::None);
-        builder.push(0, None, Some(&value.to_be_bytes()), &[]);
-        let batch = builder.build()?;
-        // No transactional ID, `acks=all` and the timeout.
-        let prefix = [[0xff; 4], 30_000_u32.to_be_bytes()].concat();
-        let fields = [&u32::try_from(batch.len())?.to_be_bytes()[..], &batch].concat();
-        Ok(self.call_leader(PRODUCE, &prefix, &fields).await?.try_get_u64()?)
+        Ok(self.call_leader(PRODUCE, &PRODUCE_PREFIX, &encode_record(value)?).await?.try_get_u64()?)
+    }
+
+    /// Sends a record to the current broker without retries, and returns the error code.
+    pub(super) async fn produce_once(&mut self, value: u64) -> Result<i16> {
+        Ok(self.call(PRODUCE, &PRODUCE_PREFIX, &encode_record(value)?).await?.try_get_i16()?)
     }
 
     /// Waits briefly for the records from `offset`, and returns their values.
@@ -70,22 +71,26 @@ impl StickyKafkaClient {
 
     /// Repeats a request until it succeeds. Returns the partition's response after its error code.
     async fn call_leader(&mut self, api: (i16, i16), prefix: &[u8], fields: &[u8]) -> Result<Bytes> {
-        let selector =
-            [&self.topic_list()?[..], &1_u32.to_be_bytes(), &self.partition.to_be_bytes()].concat();
-        let throttle_time_len = if api == FETCH { 4 } else { 0 };
         loop {
             if (self.is_at_leader || self.move_to_leader().await.is_ok())
-                && let Ok(mut response) = self.exchange(api, &[prefix, &selector, fields].concat()).await
+                && let Ok(mut response) = self.call(api, prefix, fields).await
+                && response.try_get_i16()? == 0
             {
-                response.advance(throttle_time_len + selector.len());
-                if response.try_get_i16()? == 0 {
-                    self.is_at_leader = true;
-                    return Ok(response);
-                }
+                self.is_at_leader = true;
+                return Ok(response);
             }
             self.is_at_leader = false;
             tokio::time::sleep(RETRY_BACKOFF).await;
         }
+    }
+
+    /// Returns the partition's response from its error code.
+    async fn call(&mut self, api: (i16, i16), prefix: &[u8], fields: &[u8]) -> Result<Bytes> {
+        let selector =
+            [&self.topic_list()?[..], &1_u32.to_be_bytes(), &self.partition.to_be_bytes()].concat();
+        let throttle_time_len = if api == FETCH { 4 } else { 0 };
+        let response = self.exchange(api, &[prefix, &selector, fields].concat()).await?;
+        Ok(response.slice(throttle_time_len + selector.len()..))
     }
 
     async fn move_to_leader(&mut self) -> Result<()> {
@@ -116,6 +121,13 @@ impl StickyKafkaClient {
         Ok([&1_u32.to_be_bytes()[..], &u16::try_from(self.topic.len())?.to_be_bytes(), self.topic.as_bytes()]
             .concat())
     }
+}
+
+fn encode_record(value: u64) -> Result<Vec<u8>> {
+    let mut builder = RecordBatchBuilder::new(Compression::None);
+    builder.push(0, None, Some(&value.to_be_bytes()), &[]);
+    let batch = builder.build()?;
+    Ok([&u32::try_from(batch.len())?.to_be_bytes()[..], &batch].concat())
 }
 
 /// Returns the brokers, and the leader of a partition of the only topic.
