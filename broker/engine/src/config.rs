@@ -45,8 +45,8 @@ section! {
     pub struct NodeConfig = "node" {
         /// Broker ID. Must be unique in the cluster and must never change.
         pub id: u32 as U32Setting [AllowedRange::AtLeast(1)] = 1;
-        /// Failure domain of this broker (rack, zone or host). The replicas of a partition are spread across
-        /// failure domains.
+        /// Failure domain of this broker (rack, zone or host). The replicas of a partition and the metadata
+        /// voters are spread across failure domains.
         pub rack: String as StringSetting [AllowedRange::Any] = String::new();
         /// Number of threads that run requests and background tasks. Blocking I/O uses separate threads.
         /// The available CPU cores are those that the CPU affinity and the cgroup quota of the process allow.
@@ -84,7 +84,7 @@ section! {
         /// Minimum number of voters in the metadata Raft group, once the cluster has that many brokers. Must
         /// be odd. The other brokers hold non-voting copies of the metadata, and replace a voter that has
         /// been unavailable for 10 seconds. A cluster of five or more brokers has at least five voters and
-        /// tolerates the loss of two.
+        /// tolerates the loss of two, unless only three voters can survive the loss of a zone.
         pub metadata_voters: u32 as U32Setting [AllowedRange::Between(1, 9)] = 3;
         /// How long a broker can be unreachable before its replicas are rebuilt on other brokers. Choose a
         /// value longer than a broker restart takes, for example `30s`. Use the same value on all brokers.

@@ -61,6 +61,7 @@ causes! {
     DiskFailing: "disk-failing", Threatens, "A broker's disk hangs, or its reads keep failing.";
     BrokerSlow: "broker-slow", Threatens, "A broker is much slower than its peers, and gives up its leaderships.";
     LinksSlow: "links-slow", Threatens, "The round trip between brokers is longer than Altair supports.";
+    ZoneDependency: "zone-dependency", Threatens, "The loss of one zone would stop the metadata group or a partition.";
     ListenerMissing: "listener-missing", Threatens, "A broker runs without a listener, because another process has its port.";
     DeletedTopicsKept: "deleted-topics-kept", Threatens, "After a recovery, deleted topics take disk space that a broker needs.";
     QuarantineLarge: "quarantine-large", Threatens, "Quarantined data takes disk space that a broker needs.";

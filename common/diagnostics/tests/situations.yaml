@@ -888,6 +888,7 @@
 - { explain: cluster, expect: broker-slow, facts: { conditions: [{ kind: broker-slow, level: degraded, message: m }] } }
 - { explain: cluster, expect: catching-up, facts: { conditions: [{ kind: catching-up, level: degraded, message: m }] } }
 - { explain: cluster, expect: catch-up-stalled, facts: { conditions: [{ kind: catch-up-stalled, level: degraded, message: m }] } }
+- { explain: cluster, expect: zone-dependency, facts: { conditions: [{ kind: zone-dependency, level: degraded, message: m }] } }
 - { explain: cluster, expect: links-slow, facts: { conditions: [{ kind: links-slow, level: degraded, message: m }] } }
 - { explain: cluster, expect: certificate-unusable, facts: { conditions: [{ kind: certificate-unusable, level: degraded, message: m }] } }
 - { explain: cluster, expect: certificate-host-missing, facts: { conditions: [{ kind: certificate-host-missing, level: degraded, message: m }] } }

@@ -79,6 +79,8 @@ mutants! {
         "a broker keeps its clients although it cannot reach a majority of the voters";
     OneWayLinkIgnored = "one-way-link-ignored", violates "I19 a one-way link":
         "a peer counts as alive although only one of the two brokers can open connections";
+    VotersIgnoreZones = "voters-ignore-zones", violates "I19 a lost zone":
+        "the controller selects the metadata voters regardless of their zones";
     LateHeartbeatIgnored = "late-heartbeat-ignored", violates "I18 slow links":
         "a leader abandons a heartbeat after one heartbeat interval";
     VoteNotPersisted = "vote-not-persisted", violates "I2 two votes in one term":

@@ -21,6 +21,7 @@ mod status;
 mod stop_check;
 mod unclean_recovery;
 pub(crate) mod upgrade;
+mod zone_risks;
 
 use std::fmt;
 use std::ops::Deref;

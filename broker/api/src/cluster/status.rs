@@ -21,6 +21,7 @@ use wire::topic_name;
 
 use crate::access::auth::authorize::CLUSTER_RESOURCE;
 use crate::cluster::broker_status::{BrokerSelfReport, BrokerStatusOutcome};
+use crate::cluster::zone_risks::zone_conditions;
 use crate::routing::describe_brokers;
 use crate::transactions::describe::stuck_transaction_findings;
 use crate::{Api, BrokerDescription, Operation, RequestContext, count};
@@ -141,6 +142,7 @@ impl Api {
         conditions
             .extend(image.brokers.keys().flat_map(|broker| broker_problems(&image, *broker, &statuses)));
         conditions.extend(lost_metadata_voters(&image));
+        conditions.extend(zone_conditions(&image));
         conditions.extend(
             self.low_disk_reasons(&image, &statuses)
                 .map(|reason| HealthCondition::degraded(Code::DiskLow, reason)),
@@ -238,7 +240,8 @@ fn merge_conditions(
     mut conditions: Vec<HealthCondition>,
     statuses: &BTreeMap<BrokerId, BrokerStatusOutcome>,
 ) -> Vec<HealthCondition> {
-    conditions.iter_mut().for_each(|condition| condition.scope = ConditionScope::Cluster);
+    let problems = conditions.iter_mut().filter(|condition| condition.scope != ConditionScope::Warning);
+    problems.for_each(|condition| condition.scope = ConditionScope::Cluster);
     for (id, status) in statuses {
         let BrokerStatusOutcome::Reported(report) = status else { continue };
         for condition in report.conditions.iter().cloned() {

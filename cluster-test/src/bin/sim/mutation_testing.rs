@@ -211,6 +211,8 @@ fn test_mutant(args: &Args, mutant: &'static MutantInfo) -> MutantResult {
     );
     if args.mirror || requires_mirror(mutant.mutant) {
         baseline_args = vec!["--mirror".to_owned()];
+    } else if mutant.mutant == Mutant::VotersIgnoreZones {
+        baseline_args = vec!["--scenario=zone-loss".to_owned()];
     } else if args.links || requires_link_faults(mutant.mutant) {
         baseline_args = vec!["--links".to_owned()];
     } else if args.history || requires_history(mutant.mutant) {

@@ -8,6 +8,7 @@ pub mod job_dry_run;
 pub(crate) mod move_planner;
 pub(crate) mod move_planner_driver;
 pub(crate) mod reconcile;
+mod voter_selection;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -31,6 +32,7 @@ use crate::raft::{DiskStatus, PeerHealth, PeerLiveness, RaftGroupStatus, Withdra
 use crate::runtime::TaskSubject;
 use move_planner_driver::BalancerState;
 use reconcile::{ControllerPlan, MetadataMembershipChange, ObservedClusterState, reconcile};
+use voter_selection::target_voter_count;
 
 /// Maximum interval between two reconciliations. A change of the image or of a peer's liveness triggers one
 /// earlier.
@@ -43,8 +45,6 @@ const NEW_LEADER_GRACE_PERIOD: Duration = Duration::from_millis(1_500);
 /// failure could otherwise cost the quorum. The timeout is only slightly longer than a restart, since the log
 /// is short and replacing a voter is cheap.
 const VOTER_REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Minimum number of voters in a cluster with at least this many brokers. Five voters tolerate two failures.
-const LARGE_CLUSTER_VOTERS: u32 = 5;
 /// After each run, the balancer idles for this multiple of the run's duration. It scans every partition, so
 /// without the limit each new topic would be more expensive to create than the previous one.
 const BALANCER_IDLE_FACTOR: u32 = 19;
@@ -255,13 +255,6 @@ fn effective_liveness(core: &SharedMetadataContext, broker: BrokerId, health: &P
         Some(WithdrawalCause::BrokenLink) => PeerLiveness::Dead,
         _ => health.liveness,
     }
-}
-
-/// Returns the target number of metadata voters: the configured number, raised to `LARGE_CLUSTER_VOTERS` if
-/// the cluster has enough brokers to tolerate two failures.
-fn target_voter_count(configured: u32, image: &MetadataImage) -> u32 {
-    let remaining = image.brokers.keys().filter(|broker| !image.is_leaving(**broker)).count();
-    if remaining >= LARGE_CLUSTER_VOTERS as usize { configured.max(LARGE_CLUSTER_VOTERS) } else { configured }
 }
 
 /// Transfers leadership of the metadata group to the most up-to-date live voter, if there is one. A demoted voter

@@ -1,12 +1,12 @@
 //! The controller's reconciliation logic: a pure function from the image and the observed peer states to the
 //! commands and membership change to propose.
 
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use uuid::Uuid;
 use wire::ids::{BrokerId, ReplicaId, TopicId};
 
+use super::voter_selection::select_voters;
 use crate::metadata::command::Command;
 use crate::metadata::feature_level;
 use crate::metadata::image::{MetadataGroupMember, MetadataImage, Partition, Topic};
@@ -19,11 +19,6 @@ use crate::transaction::{TransactionCommand, TxnState};
 const MAX_REBUILDS_PER_BROKER: usize = 16;
 /// Maximum number of commands per round. The next round handles the rest.
 const MAX_COMMANDS_PER_ROUND: usize = 200;
-/// Maximum number of entries by which a learner may lag to be promoted to voter.
-const MAX_PROMOTION_LAG: u64 = 100;
-/// An even voter count is only reduced above this number. Two voters tolerate no more failures than one, but
-/// they store every change on two disks.
-const MIN_RETAINED_VOTERS: usize = 2;
 
 /// A topic deletion time that is further in the future than this comes from a wrong clock. It is corrected,
 /// so that the topic is not retained until then.
@@ -58,7 +53,7 @@ pub(crate) struct ObservedClusterState<'a> {
     /// Brokers that have been dead long enough to be replaced as voters.
     pub(crate) long_dead: BTreeSet<BrokerId>,
     /// The target number of voters, if there are enough brokers.
-    pub(crate) target_voters: u32,
+    pub(crate) target_voters: usize,
     /// The timestamp for the planned commands, as Unix time in milliseconds.
     pub(crate) now_ms: i64,
     /// The time used to decide when deleted topics are purged, or `None` while none may expire.
@@ -259,8 +254,8 @@ fn partitions(image: &MetadataImage) -> impl Iterator<Item = &Partition> {
     live.flat_map(|topic| &topic.partitions).map(|partition| &**partition)
 }
 
-/// Returns the next membership change. In order: add missing brokers as learners, adjust the voters to an odd
-/// number, and remove obsolete learners.
+/// Returns the next membership change. In order: add missing brokers as learners, adjust the voters,
+/// and remove obsolete learners.
 fn next_membership_change(view: &ObservedClusterState<'_>) -> Option<MetadataMembershipChange> {
     let present: BTreeSet<ReplicaId> = all_members(view.image).map(|member| member.replica).collect();
     let missing = view
@@ -273,7 +268,7 @@ fn next_membership_change(view: &ObservedClusterState<'_>) -> Option<MetadataMem
         return Some(MetadataMembershipChange::AddLearner(member));
     }
     let current: BTreeSet<u64> = view.image.metadata_voters.iter().map(|member| member.replica.0).collect();
-    let target = select_voters(view, &current);
+    let target = select_voters(view);
     if target != current {
         return Some(MetadataMembershipChange::SetVoters(target));
     }
@@ -303,98 +298,12 @@ fn has_left(view: &ObservedClusterState<'_>, member: MetadataGroupMember) -> boo
 
 /// Returns true if the member is its broker's currently registered metadata replica, or if the broker is not
 /// registered.
-fn is_current(image: &MetadataImage, member: MetadataGroupMember) -> bool {
+pub(super) fn is_current(image: &MetadataImage, member: MetadataGroupMember) -> bool {
     image.broker(member.broker).is_none_or(|broker| broker.metadata_replica == member.replica)
 }
 
-/// Computes the target voter set. It replaces voters that lost their disk or have been dead for long,
-/// removes decommissioned ones, and then adds or removes voters to reach the target odd count.
-fn select_voters(view: &ObservedClusterState<'_>, current: &BTreeSet<u64>) -> BTreeSet<u64> {
-    let image = view.image;
-    let caught_up = |member: &&MetadataGroupMember| {
-        // Require a known match index. In a short log, a learner that has replicated nothing would otherwise
-        // seem to be caught up.
-        let matched = view.matched.get(&member.replica);
-        let is_within_lag =
-            matched.is_some_and(|matched| matched.saturating_add(MAX_PROMOTION_LAG) >= view.last_index);
-        let eligible = image.broker(member.broker).is_some_and(|broker| broker.is_eligible());
-        eligible && is_alive(view, member) && is_current(image, **member) && is_within_lag
-    };
-    let mut ready: Vec<u64> = image.metadata_learners.iter().filter(caught_up).map(|m| m.replica.0).collect();
-    let mut target = current.clone();
-    // A voter is only removed if a learner can replace it, because fewer voters tolerate fewer failures. If
-    // it returns, it becomes a learner and can replace the next voter that fails.
-    let lost = image.metadata_voters.iter().filter(|member| !is_current(image, **member));
-    let dead = image.metadata_voters.iter().filter(|member| {
-        is_current(image, **member) && view.long_dead.contains(&member.broker) && member.broker != view.me
-    });
-    for old in lost.chain(dead) {
-        if let Some(new) = ready.pop() {
-            target.remove(&old.replica.0);
-            target.insert(new);
-        }
-    }
-    // A voter that is being decommissioned is removed even without a replacement, provided that the remaining
-    // voters keep a quorum.
-    for leaving in image.metadata_voters.iter().filter(|member| image.is_leaving(member.broker)) {
-        if leaving.broker == view.me {
-            // The leader does not remove itself. The next leader does, so make sure that there is another
-            // voter to become leader.
-            if target.len() == 1 {
-                target.extend(ready.pop());
-            }
-            continue;
-        }
-        let next = ready.pop();
-        if (next.is_some() || has_quorum_without(view, &target, leaving)) && target.remove(&leaving.replica.0)
-        {
-            target.extend(next);
-        }
-    }
-    let max_voters =
-        usize::try_from(view.target_voters).unwrap_or(usize::MAX).min(target.len() + ready.len());
-    let odd_count = if max_voters % 2 == 0 { max_voters.saturating_sub(1) } else { max_voters };
-    while target.len() < odd_count {
-        let Some(new) = ready.pop() else { break };
-        target.insert(new);
-    }
-    if target.len() > MIN_RETAINED_VOTERS && target.len().is_multiple_of(2) {
-        // An even number of voters tolerates no more failures than one fewer, so remove the least useful
-        // voter.
-        let usefulness = |member: &&MetadataGroupMember| {
-            (
-                member.broker == view.me,
-                is_alive(view, member),
-                view.matched.get(&member.replica).copied(),
-                Reverse(member.replica),
-            )
-        };
-        let voters = image.metadata_voters.iter().filter(|member| target.contains(&member.replica.0));
-        if let Some(least_useful) = voters.min_by_key(usefulness) {
-            target.remove(&least_useful.replica.0);
-        }
-    }
-    target
-}
-
-/// Returns true if a majority of the other voters is alive, so that the group keeps its quorum without
-/// `leaving`.
-fn has_quorum_without(
-    view: &ObservedClusterState<'_>,
-    target: &BTreeSet<u64>,
-    leaving: &MetadataGroupMember,
-) -> bool {
-    let others = view.image.metadata_voters.iter().filter(|member| target.contains(&member.replica.0));
-    let others: Vec<_> = others.filter(|member| member.replica != leaving.replica).collect();
-    2 * others.iter().filter(|member| is_alive(view, member)).count() > others.len()
-}
-
-fn is_alive(view: &ObservedClusterState<'_>, member: &MetadataGroupMember) -> bool {
-    member.broker == view.me || matches!(view.peers.get(&member.broker), Some((PeerLiveness::Alive, _)))
-}
-
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
     use crate::metadata::command::CommandReply;
     use crate::metadata::job::{JobSpec, StartJob};
@@ -406,13 +315,13 @@ mod tests {
         MetadataGroupMember { replica: ReplicaId(u64::from(id) * 1000), broker: BrokerId(id) }
     }
 
-    fn set_members(state: &mut MetadataState, voters: &[u32], learners: &[u32]) {
+    pub(in super::super) fn set_members(state: &mut MetadataState, voters: &[u32], learners: &[u32]) {
         let all = |ids: &[u32]| ids.iter().map(|id| member(*id)).collect();
         state.set_membership(all(voters), all(learners));
     }
 
     /// Returns a view in which all brokers are alive and caught up.
-    fn healthy_view(image: &MetadataImage) -> ObservedClusterState<'_> {
+    pub(in super::super) fn healthy_view(image: &MetadataImage) -> ObservedClusterState<'_> {
         let alive = |b: &std::sync::Arc<crate::metadata::image::BrokerEntry>| {
             (b.id, (PeerLiveness::Alive, Some(b.incarnation)))
         };

@@ -60,6 +60,16 @@ impl MetadataFixture {
         cluster
     }
 
+    /// Creates a cluster with one broker for each letter, which is its zone. A hyphen stands for no zone.
+    pub fn with_zones(zones: &str) -> Self {
+        let mut cluster = Self::with_brokers(0);
+        for (id, zone) in (1..).zip(zones.chars()) {
+            let rack = zone.to_string().replace('-', "");
+            cluster.apply_ok(register(BrokerRegistration { rack, ..registration(id, u128::from(id)) }));
+        }
+        cluster
+    }
+
     /// Applies the next command.
     pub fn apply(&mut self, command: Command) -> Result<CommandReply, MetadataCommandError> {
         self.index += 1;

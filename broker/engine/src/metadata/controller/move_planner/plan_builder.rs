@@ -284,15 +284,15 @@ impl<'a> MovePlanner<'a> {
         others.iter().filter(|other| own_rack.is_some() && rack_of(**other) == own_rack).count()
     }
 
-    /// Finds a replica that shares a rack with another replica of the partition and could move to a broker in
-    /// an unused rack.
+    /// Finds a replica in the partition's most used rack that could move to a rack with fewer of the other replicas.
     fn find_rack_conflict(&self, partition: &Partition) -> Option<Replica> {
         let brokers: Vec<BrokerId> = partition.replicas.iter().map(|replica| replica.broker).collect();
         let others =
             |broker: BrokerId| brokers.iter().copied().filter(|other| *other != broker).collect::<Vec<_>>();
-        let shares_rack =
-            |replica: &&Replica| self.count_same_rack(replica.broker, &others(replica.broker)) > 0;
-        let conflict = partition.replicas.iter().rfind(shares_rack)?;
+        let neighbors = |replica: &Replica| self.count_same_rack(replica.broker, &others(replica.broker));
+        let counted = partition.replicas.iter().map(|replica| (replica, neighbors(replica)));
+        let (conflict, neighbors) =
+            counted.filter(|(_, count)| *count > 0).max_by_key(|(_, count)| *count)?;
         let remaining = others(conflict.broker);
         let has_better_broker = self.input.image.brokers.values().any(|broker| {
             let has_rack = !broker.rack.is_empty();
@@ -300,7 +300,7 @@ impl<'a> MovePlanner<'a> {
                 && !brokers.contains(&broker.id)
                 && self.can_receive_now(broker.id)
                 && self.weights.can_add(partition.group, broker.id)
-                && self.count_same_rack(broker.id, &remaining) == 0
+                && self.count_same_rack(broker.id, &remaining) < neighbors
         });
         has_better_broker.then_some(*conflict)
     }

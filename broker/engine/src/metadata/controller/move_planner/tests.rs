@@ -499,6 +499,16 @@ fn new_rack_receives_a_replica_of_each_partition() {
 }
 
 #[test]
+fn five_replicas_spread_until_no_rack_has_a_majority() {
+    let mut sim = BalancerSim::new(0);
+    (1..).zip(["a", "a", "a", "b", "c"]).for_each(|(id, rack)| sim.add_broker(id, rack));
+    sim.create_topic(1, 6, 5);
+    sim.add_broker(6, "b");
+    sim.run_until_stable();
+    assert_eq!([4, 5, 6].map(|id| sim.replica_counts()[&BrokerId(id)]), [6; 3]);
+}
+
+#[test]
 fn rack_without_free_space_causes_no_moves() {
     let mut sim = BalancerSim::new(0);
     [(1, "a"), (2, "a"), (3, "b"), (4, "b")].into_iter().for_each(|(id, rack)| sim.add_broker(id, rack));
