@@ -23,6 +23,7 @@ use crate::access::auth::authorize::CLUSTER_RESOURCE;
 use crate::cluster::broker_status::{BrokerSelfReport, BrokerStatusOutcome};
 use crate::cluster::zone_risks::zone_conditions;
 use crate::routing::describe_brokers;
+use crate::routing::usable_leaders::UnusableBrokers;
 use crate::transactions::describe::stuck_transaction_findings;
 use crate::{Api, BrokerDescription, Operation, RequestContext, count};
 
@@ -80,6 +81,7 @@ pub struct ClusterStatus {
 pub(super) struct ClusterAssessment {
     pub(super) image: Arc<MetadataImage>,
     pub(super) statuses: BTreeMap<BrokerId, BrokerStatusOutcome>,
+    pub(super) unusable: UnusableBrokers,
     /// Whether a majority of the metadata voters confirmed `image`.
     pub(super) is_confirmed: bool,
     /// Most severe first. Pass them to [`redact_conditions`] before a client sees them.
@@ -114,19 +116,20 @@ impl Api {
         let is_confirmed =
             quorum.lost_for.is_none() && metadata.refresh(step_deadline(deadline)).await.is_ok();
         let retry_deadline = deadline.min(Instant::now() + NEW_LEADER_TIMEOUT);
-        let (image, statuses, problems) = loop {
+        let (image, statuses, unusable, problems) = loop {
             // Leaders may have changed since the previous attempt.
             let image = metadata.image();
             let version = if is_confirmed { image.version } else { 0 };
             let statuses = self.collect_broker_statuses(&image, version, step_deadline(deadline)).await;
-            let problems = PartitionProblems::classify(&image, &statuses);
+            let unusable = self.routing.unusable_brokers(&image);
+            let problems = PartitionProblems::classify(&image, &statuses, &unusable);
             // A recent leadership change is not a problem: the new leader will know the state of its replicas
             // shortly.
             let is_electing = statuses.values().any(|status| matches!(status, BrokerStatusOutcome::Reported(report) if !report.leaderless.is_empty()));
             if (problems.unknown == 0 && !(is_electing && is_confirmed))
                 || Instant::now() + RETRY_BACKOFF >= retry_deadline
             {
-                break (image, statuses, problems);
+                break (image, statuses, unusable, problems);
             }
             tokio::time::sleep(RETRY_BACKOFF).await;
         };
@@ -152,13 +155,13 @@ impl Api {
             transactions.into_iter().map(|reason| HealthCondition::degraded(Code::OpenTransaction, reason)),
         );
         let conditions = merge_conditions(conditions, &statuses);
-        ClusterAssessment { image, statuses, is_confirmed, conditions, problems }
+        ClusterAssessment { image, statuses, unusable, is_confirmed, conditions, problems }
     }
 
     async fn collect_cluster_status(&self, context: &RequestContext) -> ClusterStatus {
         let is_visible = |kind, name: &str| self.access.may_describe(context, kind, name);
         let quorum = self.access.deps().metadata.quorum();
-        let ClusterAssessment { image, statuses, is_confirmed, mut conditions, problems } =
+        let ClusterAssessment { image, statuses, is_confirmed, mut conditions, problems, .. } =
             self.assess_cluster(context.deadline, &is_visible).await;
         redact_conditions(&mut conditions, &is_visible);
         let mut brokers = self.routing.all_brokers(&image);
@@ -317,12 +320,16 @@ struct PartitionProblems {
 }
 
 impl PartitionProblems {
-    fn classify(image: &MetadataImage, statuses: &BTreeMap<BrokerId, BrokerStatusOutcome>) -> Self {
+    fn classify(
+        image: &MetadataImage,
+        statuses: &BTreeMap<BrokerId, BrokerStatusOutcome>,
+        unusable: &UnusableBrokers,
+    ) -> Self {
         let mut problems = Self::default();
         for topic in image.live_topics() {
             for partition in &topic.partitions {
                 let name = || describe_brokers::topic_partition(topic, partition);
-                let health = partition_health(partition, statuses);
+                let health = partition_health(partition, statuses, unusable);
                 if describe_brokers::is_under_replicated(topic, partition)
                     || health.is_some_and(is_under_replicated)
                 {
@@ -386,12 +393,14 @@ fn is_under_replicated(health: PartitionHealth) -> bool {
     )
 }
 
-/// Returns the health of a partition as reported by its leader, or `None` if it has no reachable leader.
+/// Returns the health of a partition as reported by its leader, or `None` if it has no usable leader
+/// that responds.
 pub(super) fn partition_health(
     partition: &Partition,
     statuses: &BTreeMap<BrokerId, BrokerStatusOutcome>,
+    unusable: &UnusableBrokers,
 ) -> Option<PartitionHealth> {
-    let health = match statuses.get(&partition.leader_broker()?)? {
+    let health = match statuses.get(&unusable.usable_leader(partition)?)? {
         BrokerStatusOutcome::Reported(status) if status.leaderless.contains(&partition.group) => return None,
         BrokerStatusOutcome::Reported(status) => {
             status.partitions.get(&partition.group).copied().unwrap_or(PartitionHealth::Healthy)
@@ -523,8 +532,10 @@ mod tests {
     ) -> (Option<HealthLevel>, Vec<String>) {
         let broker_reasons =
             image.brokers.keys().flat_map(|broker| broker_problems(image, *broker, statuses));
-        let all: Vec<_> =
-            PartitionProblems::classify(image, statuses).conditions().chain(broker_reasons).collect();
+        let all: Vec<_> = PartitionProblems::classify(image, statuses, &UnusableBrokers::default())
+            .conditions()
+            .chain(broker_reasons)
+            .collect();
         let all = merge_conditions(all, statuses);
         (all.first().map(|condition| condition.level), all.iter().map(HealthCondition::reason).collect())
     }
@@ -600,12 +611,12 @@ mod tests {
             );
             assert_eq!(evaluate(&image, &statuses).0, Some(expected), "{reported:?}");
         }
-        let problems = PartitionProblems::classify(&image, &statuses);
+        let problems = PartitionProblems::classify(&image, &statuses, &UnusableBrokers::default());
         assert!(
             problems.without_majority.is_empty() && problems.leaderless.is_empty() && problems.unknown == 1
         );
         statuses.extend([1, 2].map(|id| (BrokerId(id), BrokerStatusOutcome::Unreachable)));
-        let problems = PartitionProblems::classify(&image, &statuses);
+        let problems = PartitionProblems::classify(&image, &statuses, &UnusableBrokers::default());
         assert_eq!((problems.leaderless.len(), problems.without_majority.len(), problems.unknown), (2, 1, 0));
     }
 

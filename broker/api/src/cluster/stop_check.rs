@@ -15,6 +15,7 @@ use super::broker_status::BrokerStatusOutcome;
 use super::planned_stop::{PlannedStop, StopObstacle};
 use super::status::{ClusterAssessment, partition_health, redact_conditions};
 use crate::routing::describe_brokers::unknown_broker;
+use crate::routing::usable_leaders::UnusableBrokers;
 use crate::{Api, Operation, RequestContext};
 
 impl Api {
@@ -31,7 +32,7 @@ impl Api {
             (self.access.admit(context, Operation::CheckBrokerStop, &[CLUSTER_RESOURCE]), context.clone());
         self.access.run_admitted(admitted, async move {
             let is_visible = |kind, name: &str| self.access.may_describe(&context, kind, name);
-            let ClusterAssessment { image, statuses, is_confirmed, mut conditions, .. } =
+            let ClusterAssessment { image, statuses, unusable, is_confirmed, mut conditions, .. } =
                 self.assess_cluster(context.deadline, &is_visible).await;
             if !is_confirmed {
                 return Ok(vec![temporary(
@@ -45,7 +46,7 @@ impl Api {
             {
                 return Ok(Vec::new());
             }
-            let is_running = |broker, group| is_reported_running(&image, &statuses, broker, group);
+            let is_running = |broker, group| is_reported_running(&image, &statuses, &unusable, broker, group);
             let mut obstacles =
                 stop.find_risks(&image, &is_running, &|topic| is_visible(ResourceKind::Topic, topic));
             let tls_problems = conditions.iter().filter(|condition| prevents_rejoin(condition, stop.broker));
@@ -98,13 +99,14 @@ impl Api {
 fn is_reported_running(
     image: &MetadataImage,
     statuses: &BTreeMap<BrokerId, BrokerStatusOutcome>,
+    unusable: &UnusableBrokers,
     broker: BrokerId,
     group: RaftGroupId,
 ) -> bool {
     let is_isr_outdated = image.group(group).is_some_and(|(topic, partition)| {
         topic.deleted_ms.is_none()
             && !partition.is_under_replicated()
-            && partition_health(partition, statuses) != Some(PartitionHealth::Healthy)
+            && partition_health(partition, statuses, unusable) != Some(PartitionHealth::Healthy)
     });
     !is_isr_outdated
         && match statuses.get(&broker) {

@@ -78,14 +78,14 @@ impl RoutingLayer {
         image.brokers.values().map(|entry| self.describe_with_liveness(image, &counts, entry)).collect()
     }
 
-    /// Like [`RoutingLayer::all_brokers`], for clients, which forget fenced brokers. Without a quorum, this broker may
-    /// be the one that is cut off, so it reports only the brokers that the cluster has fenced.
+    /// Like [`RoutingLayer::all_brokers`], for clients, which forget fenced brokers.
     pub(crate) fn brokers_for_clients(&self, image: &MetadataImage) -> Vec<BrokerDescription> {
-        if self.access.deps().metadata.quorum().lost_for.is_none() {
-            return self.all_brokers(image);
-        }
-        let counts = BrokerReplicaCounts::from_image(image);
-        image.brokers.values().map(|entry| describe_entry(image, &counts, entry)).collect()
+        let (counts, unusable) = (BrokerReplicaCounts::from_image(image), self.unusable_brokers(image));
+        let describe = |entry: &BrokerEntry| BrokerDescription {
+            state: if unusable.contains(entry.id) { BrokerState::Fenced } else { entry.state() },
+            ..describe_entry(image, &counts, entry)
+        };
+        image.brokers.values().map(|entry| describe(entry)).collect()
     }
 
     fn describe_with_liveness(

@@ -5,6 +5,7 @@ mod forwarding_budget;
 pub(crate) mod peer_rpc;
 mod planned_redirects;
 pub(crate) mod replica_lookup;
+pub(crate) mod usable_leaders;
 
 use std::sync::{Arc, Mutex};
 

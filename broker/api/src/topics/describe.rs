@@ -16,6 +16,7 @@ use wire::topic_name;
 
 use crate::access::stale_metadata::qualify_not_found;
 use crate::routing::replica_lookup::topic;
+use crate::routing::usable_leaders::UnusableBrokers;
 use crate::topics::TopicLayer;
 use crate::{Operation, RequestContext};
 
@@ -220,13 +221,14 @@ impl TopicLayer {
         image: &MetadataImage,
         names: &[String],
     ) -> Vec<DescribeTopicResult> {
+        let unusable = self.routing.unusable_brokers(image);
         if names.is_empty() {
             // Internal topics are returned only when they are requested by name.
             let all = image.live_topics().filter(|topic| !topic_name::is_internal(&topic.name));
             return all
                 .map(|topic| DescribeTopicResult {
                     name: topic.name.clone(),
-                    result: Ok(describe_with_role(image, topic)),
+                    result: Ok(describe_with_role(image, &unusable, topic)),
                 })
                 .collect();
         }
@@ -234,14 +236,14 @@ impl TopicLayer {
         let staleness = self.access.stale_metadata();
         let describe = |name: &String| {
             let result = topic(image, name).map_err(|error| qualify_not_found(error, staleness.as_ref()));
-            let result = result.map(|topic| describe_with_role(image, topic));
+            let result = result.map(|topic| describe_with_role(image, &unusable, topic));
             DescribeTopicResult { name: name.clone(), result }
         };
         names.iter().map(describe).collect()
     }
 }
 
-fn describe_with_role(image: &MetadataImage, topic: &Topic) -> TopicDescription {
+fn describe_with_role(image: &MetadataImage, unusable: &UnusableBrokers, topic: &Topic) -> TopicDescription {
     let (read_only, mirror) = match image.mirrors.role(topic.id) {
         TopicRole::Writable => (None, None),
         TopicRole::Copy => {
@@ -250,8 +252,9 @@ fn describe_with_role(image: &MetadataImage, topic: &Topic) -> TopicDescription 
         role => (Some(role.name()), None),
     };
     let mut description = TopicDescription { read_only, mirror, ..topic.into() };
-    // Only a leader updates the stored ISR, so it can list a replica whose disk was erased.
     for (described, partition) in description.partitions.iter_mut().zip(&topic.partitions) {
+        described.leader = unusable.usable_leader(partition);
+        // Only a leader updates the stored ISR, so it can list a replica whose disk was erased.
         let lost = partition.replicas.iter().filter(|replica| image.is_lost(**replica));
         for replica in lost.filter(|replica| partition.isr.contains(&replica.id)) {
             described.isr.retain(|broker| *broker != replica.broker);
@@ -273,6 +276,7 @@ mod tests {
         cluster.apply_ok(Command::CreateTopic(new_topic(1, "t", 1, 2)));
         cluster.replace_disk(BrokerId(1));
         let image = cluster.state.image();
-        assert_eq!(describe_with_role(image, image.topic("t").unwrap()).partitions[0].isr, [BrokerId(2)]);
+        let described = describe_with_role(image, &UnusableBrokers::default(), image.topic("t").unwrap());
+        assert_eq!(described.partitions[0].isr, [BrokerId(2)]);
     }
 }

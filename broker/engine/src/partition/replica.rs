@@ -232,9 +232,11 @@ impl Replica {
         // A chunk may be written even if an earlier one failed, so the outcome is known only once every chunk
         // has a result.
         let mut failed: Option<ApiError> = None;
-        // A broker that has withdrawn may not learn the outcome until it returns.
+        // Without a majority, or on a broker that has withdrawn, the outcome may stay unknown for long. Kafka responses
+        // are ordered, so waiting for it would also hold up the producer's other partitions.
         let gives_up = || {
             is_idempotent && self.has_successor()
+                || self.core.lacks_majority()
                 || !self.core.groups.peers().service_state(self.core.broker).serves_clients()
         };
         for handle in queued {

@@ -14,6 +14,7 @@ impl Api {
     /// replicas.
     pub(crate) fn update_topic_metrics(&self, metrics: &TopicMetrics) {
         let image = self.access.deps().metadata.image();
+        let unusable = self.routing.unusable_brokers(&image);
         let (mut leaderless, mut under_replicated) = (0, 0);
         let mut names = BTreeSet::new();
         for topic in image.live_topics() {
@@ -21,7 +22,7 @@ impl Api {
             let mut size_bytes = None;
             let mut compacted = topic.is_compacted().then(TopicCompactionStats::default);
             for partition in &topic.partitions {
-                leaderless += i64::from(partition.leader.is_none());
+                leaderless += i64::from(unusable.usable_leader(partition).is_none());
                 under_replicated += i64::from(describe_brokers::is_under_replicated(topic, partition));
                 if let Some(replica) = self.access.deps().partitions.get(topic.id, partition.index) {
                     *size_bytes.get_or_insert(0) += replica.size_bytes();

@@ -10,6 +10,7 @@ use wire::ids::{BrokerId, PartitionIndex, TopicPartition};
 use crate::cluster::broker_status::BrokerStatusOutcome;
 use crate::cluster::status::partition_health;
 use crate::routing::describe_brokers;
+use crate::routing::usable_leaders::UnusableBrokers;
 
 /// Maximum number of unhealthy partitions that are listed individually. The counts by status cover all of
 /// them.
@@ -23,6 +24,7 @@ pub(super) type BrokerStatuses = BTreeMap<BrokerId, BrokerStatusOutcome>;
 pub(super) fn build_facts(
     image: &MetadataImage,
     statuses: &BrokerStatuses,
+    unusable: &UnusableBrokers,
     time_ms: i64,
     is_wanted: impl Fn(&str, PartitionIndex) -> bool,
 ) -> Facts {
@@ -33,7 +35,7 @@ pub(super) fn build_facts(
     let mut listed = 0;
     for topic in image.live_topics() {
         for partition in &topic.partitions {
-            let health = partition_health(partition, statuses);
+            let health = partition_health(partition, statuses, unusable);
             let (status, unconfirmed) =
                 (replication_status(health), health == Some(PartitionHealth::Unknown));
             *facts.standings.entry(status).or_default() += 1;
@@ -61,7 +63,7 @@ pub(super) fn build_facts(
                 has_lag && !partition.isr.contains(&replica.id) && !is_unreachable(statuses, replica.broker)
             });
             let partition_facts = diagnostics::Partition {
-                leader: partition.leader_broker().map(|broker| broker.0),
+                leader: unusable.usable_leader(partition).map(|broker| broker.0),
                 replicas: partition.brokers().map(|broker| broker.0).collect(),
                 standing: status,
                 unconfirmed,
@@ -177,7 +179,7 @@ mod tests {
             .map(|id| (BrokerId(id), BrokerStatusOutcome::Reported(BrokerSelfReport::default())))
             .collect();
         let diagnose = |statuses: &BrokerStatuses| {
-            let facts = build_facts(image, statuses, 5, |_, _| false);
+            let facts = build_facts(image, statuses, &UnusableBrokers::default(), 5, |_, _| false);
             diagnostics::explain(
                 &facts,
                 &diagnostics::DiagnosisSubject {

@@ -51,7 +51,7 @@ impl Api {
         let round_timeout = self.access.deps().groups.peers().forwarding_timeout(ROUND_TIMEOUT);
         let round_deadline = || deadline.min(Instant::now() + round_timeout);
         // Callers with different permissions share these facts.
-        let ClusterAssessment { image, statuses, is_confirmed, conditions, .. } =
+        let ClusterAssessment { image, statuses, unusable, is_confirmed, conditions, .. } =
             Box::pin(self.assess_cluster(deadline, &|_, _| !self.access.is_security_enabled())).await;
         let (groups, queues, rejected_delayed, mirrored_topics, stored_ends) = tokio::join!(
             self.group_facts(&image, subject, round_deadline()),
@@ -68,7 +68,8 @@ impl Api {
             lagging.map(|(name, _)| name.clone()).chain(requested.iter().map(ToString::to_string)).collect();
         let is_wanted =
             |topic: &str, partition: PartitionIndex| names.contains(&format!("{topic}/{partition}"));
-        let mut facts = cluster_facts::build_facts(&image, &statuses, self.access.now_ms(), is_wanted);
+        let mut facts =
+            cluster_facts::build_facts(&image, &statuses, &unusable, self.access.now_ms(), is_wanted);
         if !is_confirmed {
             let reason = quorum
                 .describe_problem()
