@@ -411,6 +411,11 @@ impl FailureDetector {
         broken.outbound != broken.inbound
     }
 
+    /// Returns true if the current process of a broker has delivered frames on the connections of both ends.
+    pub(crate) fn has_two_way_link(&self, broker: BrokerId) -> bool {
+        locked(&self.peers).get(&broker).is_some_and(|peer| peer.directions.is_two_way())
+    }
+
     /// Returns true if frames of a broker arrive in any direction, so that its latest heartbeat is current.
     pub(crate) fn is_responsive(&self, broker: BrokerId) -> bool {
         locked(&self.peers).get(&broker).is_some_and(|peer| peer.is_responsive)

@@ -38,6 +38,7 @@ impl BrokenDirections {
 pub(super) struct OneWayLinkDetector {
     /// By [`LinkDirection`].
     silences: [Duration; 2],
+    has_delivered: [bool; 2],
     broken: BrokenDirections,
 }
 
@@ -46,9 +47,15 @@ impl OneWayLinkDetector {
         self.broken
     }
 
+    /// Returns true if both directions are known to work, and not merely too new to count as broken.
+    pub(super) fn is_two_way(&self) -> bool {
+        self.has_delivered == [true; 2] && !self.broken.any()
+    }
+
     /// Returns true if the direction was broken until now.
     pub(super) fn record_frame(&mut self, direction: LinkDirection) -> bool {
         self.silences[direction as usize] = Duration::ZERO;
+        self.has_delivered[direction as usize] = true;
         std::mem::take(match direction {
             LinkDirection::Outbound => &mut self.broken.outbound,
             LinkDirection::Inbound => &mut self.broken.inbound,

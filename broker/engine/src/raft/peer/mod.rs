@@ -268,6 +268,13 @@ impl Peers {
         self.0.is_dead(broker) && !self.0.failure_detector.has_one_way_link(broker)
     }
 
+    /// Returns the serving brokers whose links to this one have not worked in both directions since its start.
+    #[must_use]
+    pub fn unconfirmed_peers(&self) -> Vec<BrokerId> {
+        let unconfirmed = disk::locked(&self.0.service.unconfirmed_peers).clone();
+        unconfirmed.map_or_else(|| self.0.other_brokers(), Vec::from_iter)
+    }
+
     /// Returns the lasting faults between running brokers that this broker knows of.
     #[must_use]
     pub fn broken_links(&self) -> BTreeSet<BrokenLink> {

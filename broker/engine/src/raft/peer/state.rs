@@ -121,6 +121,7 @@ pub(crate) struct SharedPeerContext {
     feature_level: AtomicU32,
     /// True while this broker may have missed metadata changes that affect its partitions.
     awaiting_metadata: AtomicBool,
+    has_joined: AtomicBool,
     /// When a partition first delayed a truncation because the broker was awaiting metadata.
     truncation_delayed_at: OnceLock<Instant>,
     addresses: Mutex<AddressBook>,
@@ -159,6 +160,7 @@ impl SharedPeerContext {
             service: ServiceTable::default(),
             feature_level: AtomicU32::default(),
             awaiting_metadata: AtomicBool::new(false),
+            has_joined: AtomicBool::new(false),
             truncation_delayed_at: OnceLock::new(),
             addresses: Mutex::default(),
             rejections: RejectedPeers::default(),
@@ -244,6 +246,12 @@ impl SharedPeerContext {
     /// Sets whether this broker may have missed metadata changes that affect its partitions.
     pub(crate) fn set_awaiting_metadata(&self, awaiting: bool) {
         self.awaiting_metadata.store(awaiting, Ordering::Relaxed);
+        self.has_joined.store(!awaiting, Ordering::Relaxed);
+    }
+
+    /// Returns true once this broker has current metadata.
+    pub(crate) fn has_joined(&self) -> bool {
+        self.has_joined.load(Ordering::Relaxed)
     }
 
     /// Returns true while local partition replicas must not start elections, because they may have been

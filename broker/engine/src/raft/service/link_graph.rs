@@ -17,9 +17,11 @@ use super::table::BrokenLink;
 /// Finding a largest clique takes exponential time, so the search ends with its best result after this many steps. That
 /// is enough for any fault among nine brokers, and for a lost link between two zones of a large cluster.
 const MAX_SEARCH_STEPS: u32 = 512;
-/// Among majorities of equal size, a broker that has withdrawn stays out, so that the choice does not alternate. A slow
-/// broker is left out next. Otherwise the controller stays, because it is every group's coordinator.
+/// Among majorities of equal size, a broker that has withdrawn stays out, so that the choice does not alternate. A
+/// starting broker, which has no clients yet, is left out next, and then a slow one. Otherwise the controller stays, because
+/// it is every group's coordinator.
 const WITHDRAWN_PENALTY: u32 = 4;
+const STARTING_PENALTY: u32 = 3;
 const DEMOTED_PENALTY: u32 = 2;
 const NO_CONTROLLER_PENALTY: u32 = 1;
 
@@ -108,6 +110,7 @@ impl LinkGraph {
         let brokers = || members.iter().filter_map(|id| self.responsive.get(id));
         let penalties = brokers().map(|broker| match broker.state {
             ServiceState::Withdrawn(_) => WITHDRAWN_PENALTY,
+            _ if broker.report.is_starting => STARTING_PENALTY,
             ServiceState::Demoted => DEMOTED_PENALTY,
             _ => 0,
         });
@@ -147,6 +150,11 @@ impl LinkGraph {
 
     fn reported_majorities(&self) -> impl Iterator<Item = &ConnectedMajority> {
         self.responsive.values().filter_map(|broker| broker.report.majority.as_ref())
+    }
+
+    /// Returns true if a broker belongs to the majority that some peer has reported.
+    pub(super) fn is_in_reported_majority(&self, broker: BrokerId) -> bool {
+        self.reported_majorities().any(|majority| !majority.excluded.contains(&broker))
     }
 
     /// Returns true if a peer's majority excludes this broker.
@@ -204,7 +212,12 @@ mod tests {
         let report = |id, majority| {
             let unlinked = ids().filter(|peer| !is_linked(id, *peer));
             let broken_links = unlinked.map(|peer| (BrokerId(peer), BrokenDirections::BOTH)).collect();
-            Arc::new(LinkReport { withdrawal: None, is_controller: id == controller, broken_links, majority })
+            Arc::new(LinkReport {
+                is_controller: id == controller,
+                broken_links,
+                majority,
+                ..LinkReport::default()
+            })
         };
         let first: Vec<_> = ids().map(|id| report(id, None)).collect();
         let second: Vec<_> = ids().map(|id| report(id, graph(id, &first).find_local_majority())).collect();

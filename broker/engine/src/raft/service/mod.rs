@@ -7,6 +7,7 @@
 mod link_graph;
 pub(crate) mod monitor;
 pub(crate) mod report;
+mod startup_link_check;
 pub(crate) mod state;
 pub(crate) mod table;
 mod withdrawal_policy;

@@ -9,6 +9,7 @@ use wire::ids::{BrokerId, RaftGroupId};
 
 use super::link_graph::{LinkGraph, NetworkPosition, ResponsiveBroker};
 use super::report::{ConnectedMajority, LinkReport};
+use super::startup_link_check::StartupLinkCheck;
 use super::state::{ServiceSignals, ServiceState, WithdrawalCause};
 use super::table::BrokenLink;
 use super::withdrawal_policy::WithdrawalPolicy;
@@ -22,6 +23,7 @@ const LASTING_FAULT_TIMEOUTS: u32 = 2;
 pub(crate) struct ServiceMonitor {
     peers: Arc<PeerTransportState>,
     policy: WithdrawalPolicy,
+    startup: StartupLinkCheck,
     /// The graph in which `local_majority` was found.
     searched_graph: Option<LinkGraph>,
     local_majority: Option<ConnectedMajority>,
@@ -31,7 +33,15 @@ pub(crate) struct ServiceMonitor {
 impl ServiceMonitor {
     pub(crate) fn new(peers: Arc<PeerTransportState>) -> Self {
         let policy = WithdrawalPolicy::new(peers.config.dead_timeout);
-        Self { peers, policy, searched_graph: None, local_majority: None, broken_for: BTreeMap::new() }
+        let startup = StartupLinkCheck::new(peers.config.dead_timeout);
+        Self {
+            peers,
+            policy,
+            startup,
+            searched_graph: None,
+            local_majority: None,
+            broken_for: BTreeMap::new(),
+        }
     }
 
     /// Never returns.
@@ -41,8 +51,11 @@ impl ServiceMonitor {
             timer.tick().await;
             self.peers.failure_detector.sweep();
             let others = self.peers.other_brokers();
-            let withdrawal =
-                self.read_links(&others).and_then(|(graph, report)| self.evaluate_links(graph, report));
+            let links = self.read_links(&others);
+            if self.startup.is_running() && self.peers.has_joined() {
+                self.confirm_links(links.as_ref().map(|(graph, _)| graph));
+            }
+            let withdrawal = links.and_then(|(graph, report)| self.evaluate_links(graph, report));
             let second_cluster =
                 self.peers.has_formed_second_cluster().then_some(WithdrawalCause::SecondCluster);
             self.publish_state(&others, second_cluster.or(withdrawal));
@@ -56,7 +69,8 @@ impl ServiceMonitor {
             peers.groups.get(RaftGroupId::METADATA.0).filter(|_| peers.supports_link_reports())?.summary();
         let voters: BTreeSet<_> = metadata.voters().map(|(_, broker)| broker).collect();
         let brokers: BTreeSet<_> = others.iter().chain(&voters).copied().chain([local]).collect();
-        let mut report = LinkReport { is_controller: metadata.is_leader, ..LinkReport::default() };
+        let (is_controller, is_starting) = (metadata.is_leader, self.startup.is_running());
+        let mut report = LinkReport { is_controller, is_starting, ..LinkReport::default() };
         let mut responsive = BTreeMap::new();
         for peer in brokers.iter().copied().filter(|peer| *peer != local) {
             let broken = detector.broken_directions(peer);
@@ -73,6 +87,25 @@ impl ServiceMonitor {
         responsive
             .insert(local, ResponsiveBroker { state: peers.local_state(), report: Arc::new(report.clone()) });
         Some((LinkGraph { local, brokers, voters, responsive }, report))
+    }
+
+    /// Publishes the serving peers whose links have not worked in both directions yet. The controller always counts,
+    /// because its report tells which other brokers serve.
+    fn confirm_links(&mut self, graph: Option<&LinkGraph>) {
+        let (peers, detector) = (&self.peers, &self.peers.failure_detector);
+        let leader = peers.groups.get(RaftGroupId::METADATA.0).and_then(|metadata| metadata.summary().leader);
+        let is_controller = |peer| leader.is_some_and(|(_, controller)| controller == peer);
+        let is_confirmed = |peer| detector.has_two_way_link(peer) && peers.service.report(peer).is_some();
+        let mut unconfirmed = BTreeSet::new();
+        if let Some(graph) = graph {
+            let serving =
+                graph.brokers.iter().filter(|id| is_controller(**id) || graph.is_in_reported_majority(**id));
+            unconfirmed.extend(serving.filter(|id| **id != graph.local && !is_confirmed(**id)));
+        }
+        unconfirmed.iter().for_each(|peer| detector.monitor_closely(*peer));
+        self.startup.record(&unconfirmed, peers.config.heartbeat_interval);
+        unconfirmed.retain(|_| self.startup.is_running());
+        *locked(&peers.service.unconfirmed_peers) = Some(unconfirmed);
     }
 
     /// Completes and publishes this broker's report. Returns why its links make it withdraw, if they do.

@@ -24,10 +24,13 @@ pub(crate) const LINK_REPORTS_LEVEL: u32 = 16;
 /// | 4 | its penalty |
 /// | 4 | the number of brokers that it excludes |
 /// | 4 each | their IDs |
+/// | 0 or 1 | a 1 if the broker is starting |
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct LinkReport {
     pub(crate) withdrawal: Option<WithdrawalCause>,
     pub(super) is_controller: bool,
+    /// The broker has not confirmed its links since its start. Older releases ignore this.
+    pub(super) is_starting: bool,
     pub(crate) broken_links: BTreeMap<BrokerId, BrokenDirections>,
     /// The best majority that includes the broker.
     pub(super) majority: Option<ConnectedMajority>,
@@ -63,6 +66,7 @@ impl LinkReport {
         out.put_u32_le(penalty.0);
         out.put_u32_le(u32::try_from(excluded.len()).unwrap_or(u32::MAX));
         excluded.iter().for_each(|broker| out.put_u32_le(broker.0));
+        out.extend(self.is_starting.then_some(1));
         out.into()
     }
 
@@ -85,7 +89,7 @@ impl LinkReport {
             excluded.insert(BrokerId(bytes.try_get_u32_le()?));
         }
         let majority = (size > 0).then_some(ConnectedMajority { size, penalty, excluded });
-        Ok(Self { withdrawal, is_controller, broken_links, majority })
+        Ok(Self { withdrawal, is_controller, is_starting: bytes.first() == Some(&1), broken_links, majority })
     }
 }
 
@@ -103,6 +107,7 @@ mod tests {
         let report = LinkReport {
             withdrawal: Some(WithdrawalCause::BrokenLink),
             is_controller: true,
+            is_starting: false,
             broken_links: [(BrokerId(3), BrokenDirections { outbound: true, inbound: false })].into(),
             majority: Some(ConnectedMajority {
                 size: 4,
@@ -111,6 +116,9 @@ mod tests {
             }),
         };
         assert_eq!(report.encode()[..], GOLDEN);
+        let starting = LinkReport { is_starting: true, ..report.clone() };
+        assert_eq!(starting.encode()[..], [&GOLDEN[..], &[1]].concat());
+        assert_eq!(LinkReport::decode(&starting.encode()), Ok(starting));
         assert_eq!(LinkReport::decode(&[&GOLDEN[..], &[9]].concat()), Ok(report));
         assert!((0..GOLDEN.len()).all(|length| LinkReport::decode(&GOLDEN[..length]).is_err()));
     }

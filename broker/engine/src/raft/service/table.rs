@@ -28,6 +28,8 @@ pub(crate) struct ServiceTable {
     pub(crate) local_report: Mutex<Bytes>,
     /// The lasting faults that this broker knows of, also between two peers.
     pub(crate) broken_links: Mutex<BTreeSet<BrokenLink>>,
+    /// The peers whose links this broker has not confirmed since its start. `None` until it knows which peers serve.
+    pub(crate) unconfirmed_peers: Mutex<Option<BTreeSet<BrokerId>>>,
     reports: Mutex<BTreeMap<BrokerId, Arc<LinkReport>>>,
     /// The peers that have been silent since their last report.
     outdated: Mutex<BTreeSet<BrokerId>>,

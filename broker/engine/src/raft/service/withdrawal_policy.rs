@@ -10,7 +10,7 @@ use crate::raft::peer::link_direction::ONE_WAY_TIMEOUTS;
 
 /// A broker withdraws once it has been excluded or cut off for this many failure timeouts. By then, all links that broke
 /// together have been detected and reported, including the one-way links, so the right broker withdraws.
-const WITHDRAWAL_TIMEOUTS: u32 = ONE_WAY_TIMEOUTS + 1;
+pub(super) const WITHDRAWAL_TIMEOUTS: u32 = ONE_WAY_TIMEOUTS + 1;
 /// A return takes this many times as long as a withdrawal, unless the broker is needed.
 const RETURN_FACTOR: u32 = 2;
 /// A return takes this many times as long if that would have prevented the previous return.

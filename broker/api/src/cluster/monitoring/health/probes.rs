@@ -59,7 +59,16 @@ impl Api {
                 Err("the broker is fenced: the cluster considers it dead".to_owned())
             }
             Some(BrokerState::Draining) => Err("the broker is draining".to_owned()),
-            Some(BrokerState::Alive) => Ok(()),
+            Some(BrokerState::Alive) => self.check_links_confirmed(),
+        }
+    }
+
+    fn check_links_confirmed(&self) -> Result<(), String> {
+        match self.access.deps().groups.peers().unconfirmed_peers().first() {
+            None => Ok(()),
+            Some(peer) => Err(format!(
+                "the broker has started, but its link to broker {peer} does not work in both directions yet"
+            )),
         }
     }
 
