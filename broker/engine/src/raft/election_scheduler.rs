@@ -20,6 +20,7 @@ use super::leader_announcement::LeaderAnnouncement;
 use super::peer::failure_detector::PeerLiveness;
 use super::peer::partner_table::{PartnerTable, group_partners};
 use super::peer::peer_registry::{ElectionTrigger, PeerTransportState};
+use super::pre_vote::elect_after_pre_vote;
 use super::running_group::{GroupElectionView, RunningGroup, RunningGroupTable};
 use super::service::state::ServiceState;
 
@@ -35,9 +36,6 @@ const STAGGER_MS: [u64; 4] = [10, 300, 900, 1_500];
 const RETRY_BACKOFF_MS: u64 = 120;
 /// Additional retry delay per candidate rank.
 const RANK_DELAY_MS: u64 = 150;
-/// Number of election attempts that skip the pre-vote after the leader has died. Later attempts start with a
-/// pre-vote, so that the term does not grow needlessly.
-const ATTEMPTS_WITHOUT_PRE_VOTE: u32 = 4;
 /// How long a candidate holds off after a voter reported a longer log, so that it does not disrupt that
 /// voter's election.
 const OUTRANKED_BACKOFF: Duration = Duration::from_millis(1_000);
@@ -59,26 +57,39 @@ struct PendingElection {
     attempts: u32,
     /// Number of fast retries after a rejected vote request. They do not count towards `attempts`.
     fast_retries: u32,
-    /// The leader is known to be gone, so no pre-vote is needed.
-    skips_pre_vote: bool,
     /// The previous leader, which determines the order of the candidates.
     old_leader: Option<ReplicaId>,
 }
 
 impl PendingElection {
-    /// An impaired broker may not know the current leader. Its election can also wait behind a hung disk, and would depose
-    /// that leader when the disk recovers (I18).
-    fn needs_pre_vote(&self, is_impaired: bool) -> bool {
-        is_impaired || !self.skips_pre_vote || self.attempts >= ATTEMPTS_WITHOUT_PRE_VOTE
-    }
-
-    /// Brings the next attempt forward to `at`, unless the fast retries are used up or a pre-vote is
-    /// required.
+    /// Brings the next attempt forward to `at`, unless the fast retries are used up or no leader has failed.
     fn schedule_fast_retry(&mut self, at: Instant) {
-        if self.skips_pre_vote && self.attempts > 0 && self.fast_retries < MAX_FAST_RETRIES {
+        if self.old_leader.is_some() && self.attempts > 0 && self.fast_retries < MAX_FAST_RETRIES {
             self.fast_retries += 1;
             self.attempts -= 1;
             self.due = self.due.min(at);
+        }
+    }
+}
+
+/// How an election begins.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum ElectionStart {
+    /// A new group has no leader to disrupt.
+    WithoutPreVote,
+    /// The pre-vote does not wait for the lease of the lost leader.
+    DuringLease,
+    AfterLease,
+}
+
+impl ElectionStart {
+    /// An impaired broker may not know the current leader. Its election can also wait behind a hung disk, and would depose
+    /// that leader when the disk recovers (I18).
+    fn select(term: u64, has_lost_leader: bool, is_impaired: bool) -> Self {
+        match (is_impaired, term, has_lost_leader) {
+            (false, 0, _) => Self::WithoutPreVote,
+            (false, _, true) => Self::DuringLease,
+            _ => Self::AfterLease,
         }
     }
 }
@@ -342,16 +353,9 @@ impl ElectionScheduler {
                     + self.stagger(summary, rank)
             }
         };
-        let skips_pre_vote = is_new_group || old_leader.is_some();
         self.pending.insert(
             group,
-            PendingElection {
-                due: Instant::now() + delay,
-                attempts: 0,
-                fast_retries: 0,
-                skips_pre_vote,
-                old_leader,
-            },
+            PendingElection { due: Instant::now() + delay, attempts: 0, fast_retries: 0, old_leader },
         );
     }
 
@@ -387,11 +391,11 @@ impl ElectionScheduler {
             * (RANK_DELAY_MS + self.election_duration_ms(summary))
     }
 
-    /// Returns the time for which an election must not be disturbed, in milliseconds: one round trip for the votes, and
-    /// one for the first append.
+    /// Returns the time for which an election must not be disturbed, in milliseconds: one round trip each for the
+    /// pre-vote, the votes and the first append.
     fn election_duration_ms(&self, summary: &GroupElectionView) -> u64 {
         let round_trip = self.links.quorum_response_time(summary.voters().map(|(_, broker)| broker));
-        2 * u64::try_from(round_trip.as_millis()).unwrap_or(0)
+        3 * u64::try_from(round_trip.as_millis()).unwrap_or(0)
     }
 
     fn stagger(&self, summary: &GroupElectionView, rank: usize) -> Duration {
@@ -409,16 +413,23 @@ impl ElectionScheduler {
             .filter(|(_, election)| election.due <= now)
             .map(|(group, _)| *group)
             .collect();
-        let mut elections: Vec<(Arc<RunningGroup>, bool)> = Vec::new();
-        for group in due {
-            elections.extend(self.try_start_election(group, now));
-        }
-        run_in_batches(elections, |(running, pre_vote)| async move { running.elect(pre_vote).await }).await;
+        let elections =
+            due.into_iter().filter_map(|group| Some((group, self.try_start_election(group, now)?))).collect();
+        let links = &self.links;
+        run_in_batches(elections, |(group, (running, start))| async move {
+            if start == ElectionStart::DuringLease {
+                let shared = links.clone();
+                let election = async move { elect_after_pre_vote(&shared, group, &running).await };
+                links.tasks.spawn_until_stopped("pre-vote", election);
+            } else {
+                running.elect(start == ElectionStart::AfterLease).await;
+            }
+        })
+        .await;
     }
 
-    /// Decides whether a pending group starts an election now. If so, returns the group and whether to run a
-    /// pre-vote first.
-    fn try_start_election(&mut self, group: u64, now: Instant) -> Option<(Arc<RunningGroup>, bool)> {
+    /// Decides whether a pending group starts an election now. If so, returns the group and how it begins.
+    fn try_start_election(&mut self, group: u64, now: Instant) -> Option<(Arc<RunningGroup>, ElectionStart)> {
         let running = self.links.groups.get(group);
         let summary = running.as_ref().map(|running| running.summary());
         let (Some(running), Some(summary)) =
@@ -446,21 +457,18 @@ impl ElectionScheduler {
             return None;
         }
         if !quorum {
-            // Without a quorum, an election only increases the term. Once a quorum is reachable again, it may
-            // already follow a leader that this broker does not know about. That leader must not be deposed
-            // without a pre-vote.
-            election.skips_pre_vote = false;
             election.due = now + Duration::from_millis(RETRY_BACKOFF_MS + jitter);
             return None;
         }
-        let pre_vote = election.needs_pre_vote(self.links.is_locally_impaired());
+        let start =
+            ElectionStart::select(summary.term, summary.leader.is_some(), self.links.is_locally_impaired());
         election.due = now
             + Duration::from_millis(
                 (RETRY_BACKOFF_MS << election.attempts.min(4)) + duration_ms + rank_delay_ms + jitter,
             );
         election.attempts += 1;
-        tracing::debug!(group = %RaftGroupId(group), attempt = election.attempts, pre_vote, "starting election");
-        Some((running, pre_vote))
+        tracing::debug!(group = %RaftGroupId(group), attempt = election.attempts, ?start, "starting election");
+        Some((running, start))
     }
 
     fn has_quorum(&self, summary: &GroupElectionView) -> bool {
@@ -498,28 +506,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn impaired_broker_never_skips_the_pre_vote() {
-        let election = PendingElection {
-            due: Instant::now(),
-            attempts: 0,
-            fast_retries: 0,
-            skips_pre_vote: true,
-            old_leader: Some(ReplicaId(1)),
-        };
-        assert!(election.needs_pre_vote(true) && !election.needs_pre_vote(false));
+    fn impaired_broker_waits_for_the_lease_and_never_skips_the_pre_vote() {
+        for term in [0, 1] {
+            assert_eq!(ElectionStart::select(term, term > 0, true), ElectionStart::AfterLease);
+            assert_ne!(ElectionStart::select(term, term > 0, false), ElectionStart::AfterLease);
+        }
     }
 
     #[test]
     fn rejected_candidate_gets_a_limited_number_of_fast_retries() {
         let now = Instant::now();
         let late = now + Duration::from_secs(1);
-        let mut election = PendingElection {
-            due: late,
-            attempts: 1,
-            fast_retries: 0,
-            skips_pre_vote: true,
-            old_leader: None,
-        };
+        let mut election =
+            PendingElection { due: late, attempts: 1, fast_retries: 0, old_leader: Some(ReplicaId(1)) };
         for _ in 0..MAX_FAST_RETRIES {
             election.schedule_fast_retry(now);
             assert_eq!((election.due, election.attempts), (now, 0));
@@ -527,8 +526,8 @@ mod tests {
         }
         election.schedule_fast_retry(now);
         assert_eq!((election.due, election.attempts), (late, 1));
-        let mut with_pre_vote = PendingElection { fast_retries: 0, skips_pre_vote: false, ..election };
-        with_pre_vote.schedule_fast_retry(now);
-        assert_eq!(with_pre_vote.due, late, "the leader may still be alive");
+        let mut without_failure = PendingElection { fast_retries: 0, old_leader: None, ..election };
+        without_failure.schedule_fast_retry(now);
+        assert_eq!(without_failure.due, late, "the leader may still be alive");
     }
 }

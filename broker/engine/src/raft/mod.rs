@@ -17,6 +17,7 @@ mod leadership_confirmation;
 mod log_conflicts;
 mod openraft_config;
 mod peer;
+mod pre_vote;
 mod purge_deadline;
 mod running_group;
 mod safety_violation_check;

@@ -306,6 +306,10 @@ impl RunningGroup {
         self.raft.with_raft_state(|state| *state.vote_ref()).await.ok()
     }
 
+    pub(crate) async fn last_log_id(&self) -> Option<raft_store::LogId> {
+        self.raft.with_raft_state(|state| state.log_ids.last().copied()).await.ok().flatten()
+    }
+
     pub(crate) async fn handle_vote(
         &self,
         body: VoteRequestBody,
@@ -323,14 +327,13 @@ impl RunningGroup {
         if response.vote_granted && !pre_vote {
             self.probe.emit(|replica| InternalBrokerEvent::Voted { replica, vote: body.vote });
         }
-        // A restarted follower assumes a new lease for its previous leader, for which openraft rejects every pre-vote.
-        // If that leader is known to be lost, the group would wait for the lease in vain.
+        // openraft rejects every pre-vote during a follower's lease. If the leader is known to be lost, the group would
+        // wait for the end of the lease in vain.
         let overrides_lease = pre_vote
             && body.leadership_transfer
             && body.vote.leader_id.term > response.vote.leader_id.term
             && body.last_log_id >= response.last_log_id
-            && self
-                .with_metrics(|metrics| metrics.state.is_follower() && metrics.last_leader_contact.is_none());
+            && self.with_metrics(|metrics| metrics.state.is_follower());
         let granted = response.vote_granted || overrides_lease;
         Ok(VoteResponseBody { vote: response.vote, last_log_id: response.last_log_id, granted })
     }
