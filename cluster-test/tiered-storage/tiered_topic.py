@@ -10,7 +10,7 @@ from confluent_kafka import Consumer, KafkaError, Message, Producer, TopicPartit
 
 import bucket
 from harness.cluster import Document
-from harness.wait import TIMEOUT_SECS, eventually, wait_until
+from harness.wait import TIMEOUT_SECS, wait_until
 from tiered_cluster import TieredCluster
 
 # Every value starts with this text.
@@ -54,8 +54,7 @@ class TieredTopic:
     def restore_preferred_leader(self) -> None:
         """Return leadership to the preferred leader now, so that it does not move during a later step."""
         preferred = self.status()["preferred_leader"]
-        # The request can time out, or collide with the same transfer by the leader itself.
-        eventually(lambda: self.transfer_leader(preferred), retry_on=(RuntimeError,))
+        self.transfer_leader(preferred)
         self.wait_for_description(f'"leader":{preferred},')
 
     def wait_for_description(self, text: str) -> None:

@@ -117,8 +117,7 @@ async fn cut_off_leader_makes_producers_refresh_their_metadata() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn producer_that_a_transfer_rejects_finds_the_successor_with_its_next_request() {
     let mut brokers = cluster_with_stable_leader().await;
-    // A transfer that another leader change overtakes waits until its deadline, which must leave time for a retry.
-    let context = || RequestContext::anonymous("test", Instant::now() + TEST_TIMEOUT / 8);
+    let context = || RequestContext::anonymous("test", Instant::now() + TEST_TIMEOUT);
     let records = batch(&["v"], Compression::None);
     for is_stop in [false, false, false, true] {
         crate::health::wait_until_healthy(&brokers[0]).await;

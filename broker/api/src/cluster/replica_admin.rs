@@ -331,14 +331,26 @@ impl Api {
             };
             let timeout = deadline.saturating_duration_since(Instant::now());
             let result = self.access.deps().groups.transfer_leadership(group, to.id, timeout).await;
-            result.map_err(|error| transfer_error(topic, partition, &error))?;
+            match result {
+                // The leader may have made the same transfer by itself in the meantime.
+                Err(RaftGroupError::NotLeader(_)) if self.routing.leader_of(partition) == Some(to.broker) => {
+                }
+                result => result.map_err(|error| transfer_error(topic, partition, &error))?,
+            }
         }
-        let new_epoch = self.routing.wait_for_image(deadline, |image| {
+        let term = self.access.deps().groups.status(group).map_or(0, |status| status.term);
+        let successor = self.routing.wait_for_image(deadline, |image| {
             let (_, partition) = image.group(group)?;
-            (partition.leader == Some(to.id)).then_some(partition.leader_epoch)
+            partition
+                .leader
+                .filter(|_| u64::from(partition.leader_epoch.0) >= term)
+                .zip(Some(partition.leader_epoch))
         });
-        match new_epoch.await {
-            Some(epoch) => Ok(PartitionLeader { broker: to.broker, epoch }),
+        match successor.await {
+            Some((leader, epoch)) if leader == to.id => Ok(PartitionLeader { broker: to.broker, epoch }),
+            Some((leader, _)) => {
+                Err(transfer_error(topic, partition, &RaftGroupError::TransferOvertaken { group, leader }))
+            }
             None => {
                 let message = format!(
                     "broker {} has not been confirmed as the leader of {}/{} yet",
@@ -470,7 +482,9 @@ fn transfer_error(topic: &Topic, partition: &Partition, error: &RaftGroupError) 
     let name = format!("{}/{}", topic.name, partition.index);
     let code = match error {
         RaftGroupError::NotLeader(_) | RaftGroupError::NotRunning(_) => ErrorCode::NotLeader,
-        RaftGroupError::IneligibleTarget { .. } => ErrorCode::Conflict,
+        RaftGroupError::IneligibleTarget { .. } | RaftGroupError::TransferOvertaken { .. } => {
+            ErrorCode::Conflict
+        }
         RaftGroupError::Timeout(_) => ErrorCode::OutcomeUnknown,
         RaftGroupError::AlreadyOpen(_) | RaftGroupError::Wal { .. } | RaftGroupError::Stopped { .. } => {
             ErrorCode::Unavailable

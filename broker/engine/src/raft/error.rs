@@ -56,6 +56,14 @@ pub enum RaftGroupError {
         /// Why the target is not eligible.
         reason: String,
     },
+    /// Another replica than the target of a leadership transfer has become the leader.
+    #[error("replica {leader} has become the leader of raft group {group} instead")]
+    TransferOvertaken {
+        /// The affected group.
+        group: RaftGroupId,
+        /// The new leader.
+        leader: ReplicaId,
+    },
     /// The operation timed out. It may still complete.
     #[error("operation on raft group {0} timed out")]
     Timeout(RaftGroupId),

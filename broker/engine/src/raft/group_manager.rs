@@ -346,8 +346,8 @@ impl RaftGroups {
     /// rejects writes forever.
     ///
     /// # Errors
-    /// [`RaftGroupError::NotRunning`], [`RaftGroupError::NotLeader`], [`RaftGroupError::IneligibleTarget`], or
-    /// [`RaftGroupError::Timeout`] if the target did not become leader in time.
+    /// [`RaftGroupError::NotRunning`], [`RaftGroupError::NotLeader`], [`RaftGroupError::IneligibleTarget`],
+    /// [`RaftGroupError::TransferOvertaken`], or [`RaftGroupError::Timeout`] if no replica became leader in time.
     pub async fn transfer_leadership(
         &self,
         group: RaftGroupId,
@@ -355,32 +355,39 @@ impl RaftGroups {
         timeout: Duration,
     ) -> Result<(), RaftGroupError> {
         let running = self.running_group(group)?;
-        self.check_transfer_target(group, &running.status(), to)?;
+        let status = running.status();
+        self.check_transfer_target(group, &status, to)?;
         let expires_at = Instant::now() + timeout;
         let probe = self.0.links.env.probe.for_replica(group.0, running.replica_id());
         probe.emit(|replica| InternalBrokerEvent::TransferStarted { replica, to: to.0 });
         running.start_transfer(to).await;
         self.activate(group);
-        let stepped_down = || !running.summary().is_leader;
-        if wait_for(
-            &running,
-            (TRANSFER_TIMEOUT + 2 * self.quorum_response_time(group)).min(timeout),
-            stepped_down,
-        )
-        .await
-        {
-            let target_is_leader = || running.summary().leader.is_some_and(|(leader, _)| leader == to);
-            let remaining = expires_at.saturating_duration_since(Instant::now());
-            return if wait_for(&running, remaining, target_is_leader).await {
+        let stepped_down = || {
+            let summary = running.summary();
+            !summary.is_leader || summary.term > status.term
+        };
+        let step_down_timeout = (TRANSFER_TIMEOUT + 2 * self.quorum_response_time(group)).min(timeout);
+        if !wait_for(&running, step_down_timeout, stepped_down).await {
+            tracing::debug!(group = %group, to = %to, "leadership transfer is stuck; trying the other voters");
+            self.redirect_transfer(group, &running, to).await;
+            if !stepped_down() {
+                return Err(RaftGroupError::Timeout(group));
+            }
+        }
+        let successor = || {
+            let summary = running.summary();
+            summary.leader.filter(|_| summary.term > status.term).map(|(leader, _)| leader)
+        };
+        wait_for(&running, expires_at.saturating_duration_since(Instant::now()), || successor().is_some())
+            .await;
+        match successor() {
+            Some(leader) if leader == to => {
                 probe.emit(|replica| InternalBrokerEvent::TransferDone { replica, to: to.0 });
                 Ok(())
-            } else {
-                Err(RaftGroupError::Timeout(group))
-            };
+            }
+            Some(leader) => Err(RaftGroupError::TransferOvertaken { group, leader }),
+            None => Err(RaftGroupError::Timeout(group)),
         }
-        tracing::debug!(group = %group, to = %to, "leadership transfer is stuck; trying the other voters");
-        self.redirect_transfer(group, &running, to).await;
-        Err(RaftGroupError::Timeout(group))
     }
 
     pub(crate) fn task_failures(&self) -> &TaskFailures {

@@ -267,6 +267,20 @@ async fn leadership_transfer_succeeds_and_rejects_invalid_requests() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn transfer_that_another_leader_change_overtakes_does_not_wait_for_its_deadline() {
+    let mut brokers = start_three_brokers().await;
+    create_group(&mut brokers, 7, RaftTimingProfile::Partition).await;
+    let first = leader(&brokers, 7).await;
+    let others: Vec<_> = brokers.iter().filter(|broker| broker.id != first.id).collect();
+    let [target, rival] = [0, 1].map(|index| ReplicaId(replica(7, others[index].id)));
+    others[0].groups.close(GROUP).await;
+    let running = first.groups.running_group(GROUP).unwrap();
+    let transfer = first.groups.transfer_leadership(GROUP, target, Duration::from_secs(60));
+    let (result, ()) = tokio::join!(biased; transfer, running.start_transfer(rival));
+    assert!(matches!(result, Err(RaftGroupError::TransferOvertaken { .. })), "{result:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn group_accepts_writes_again_after_a_stuck_leadership_transfer() {
     let mut brokers = start_three_brokers().await;
     create_group(&mut brokers, 7, RaftTimingProfile::Partition).await;
