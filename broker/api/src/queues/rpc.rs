@@ -30,7 +30,7 @@ use crate::{
     WebhookAttempt, WebhookHealthReport,
 };
 
-const RECEIVE: PeerMethod<pb::ReceiveRequest, pb::ReceiveResponse> = PeerMethod::bulk(10);
+const RECEIVE: PeerMethod<pb::ReceiveRequest, pb::ReceiveResponse> = PeerMethod::transfer(10);
 /// Responds without records once records are available.
 const WAIT_READY: PeerMethod<pb::ReceiveRequest, pb::ReceiveResponse> = PeerMethod::bulk(11);
 const SETTLE: PeerMethod<pb::SettleRequest, pb::SettleResponse> = PeerMethod::bulk(12);
@@ -42,7 +42,7 @@ const UPDATE_ACKS: PeerMethod<internal::QueueMarkRequest, internal::QueueMarkRes
 const LIST_MEMBERS: PeerMethod<pb::ListQueueMembersRequest, KnownMembersResponse> = PeerMethod::control(76);
 
 /// Requires a broker that supports feature level 15.
-const RECEIVE_WITH_STATUS: PeerMethod<WorkerReceiveRequest, WorkerReceiveResponse> = PeerMethod::bulk(78);
+const RECEIVE_WITH_STATUS: PeerMethod<WorkerReceiveRequest, WorkerReceiveResponse> = PeerMethod::transfer(78);
 
 #[derive(Clone, prost::Message)]
 struct WorkerReceiveRequest {

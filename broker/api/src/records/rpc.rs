@@ -28,7 +28,7 @@ use crate::{
 };
 
 const PRODUCE: PeerMethod<pb::ProduceRequest, pb::ProduceResult> = PeerMethod::bulk(5);
-const FETCH: PeerMethod<ForwardedFetch, pb::FetchResponse> = PeerMethod::bulk(6);
+const FETCH: PeerMethod<ForwardedFetch, pb::FetchResponse> = PeerMethod::transfer(6);
 const LIST_OFFSETS: PeerMethod<pb::ListOffsetsRequest, pb::ListOffsetsResponse> = PeerMethod::bulk(7);
 const GET_KEY: PeerMethod<ForwardedGetKey, pb::GetKeyResponse> = PeerMethod::bulk(30);
 const PUT_KEY: PeerMethod<ForwardedPutKey, pb::ProduceResult> = PeerMethod::bulk(31);

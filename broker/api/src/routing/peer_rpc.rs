@@ -49,6 +49,8 @@ pub(crate) struct PeerMethod<Request, Response> {
 pub(crate) enum PeerConnection {
     Control,
     Bulk,
+    /// The bulk connection, with a timeout that measures progress.
+    Transfer,
 }
 
 impl<Request, Response> PeerMethod<Request, Response> {
@@ -60,6 +62,11 @@ impl<Request, Response> PeerMethod<Request, Response> {
     /// A method whose messages carry records or grow with the cluster, and so could delay heartbeats.
     pub(crate) const fn bulk(number: u8) -> Self {
         Self { number, connection: PeerConnection::Bulk, messages: PhantomData }
+    }
+
+    /// A method whose response has so many records that it may take longer than its timeout on a slow link.
+    pub(crate) const fn transfer(number: u8) -> Self {
+        Self { number, connection: PeerConnection::Transfer, messages: PhantomData }
     }
 }
 
@@ -202,6 +209,7 @@ impl RoutingLayer {
         Ok(decode(match method.connection {
             PeerConnection::Control => peers.call(broker, PEER_SERVICE_ID, body, timeout).await?,
             PeerConnection::Bulk => peers.call_bulk(broker, PEER_SERVICE_ID, body, timeout).await?,
+            PeerConnection::Transfer => peers.transfer(broker, PEER_SERVICE_ID, body, timeout).await?,
         }))
     }
 }

@@ -11,7 +11,6 @@ use raft_store::LogPosition;
 use wire::ids::{BrokerId, RaftGroupId};
 
 use super::openraft_config::SnapshotMeta;
-use super::transport::connection::TrafficClass;
 use super::transport::frame::{Frame, FrameKind, MAX_FRAME_BYTES};
 use super::transport::outbound_link::OutboundPeerLink;
 use super::type_erased_value::TypeErasedValue;
@@ -20,7 +19,7 @@ use super::type_erased_value::TypeErasedValue;
 pub const MAX_RANGE_BYTES: usize = 1 << 20;
 /// Maximum size of the manifest in an offer, which shares its frame with the Raft membership.
 pub const MAX_MANIFEST_BYTES: usize = MAX_FRAME_BYTES - (4 << 10);
-/// Timeout for pulling one range. After a timeout the transfer restarts, keeping the data already received.
+/// Timeout for pulling one range while the link makes no progress. After a timeout the transfer restarts, keeping the data already received.
 const RANGE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A snapshot that one follower can pull. The leader keeps it until the transfer ends.
@@ -108,8 +107,7 @@ impl SnapshotRangeFetcher {
     /// `InvalidData` if the response exceeds the maximum range size.
     pub async fn pull(&self, request: Bytes) -> io::Result<Bytes> {
         let frame = Frame::to_replica(FrameKind::Range, self.group, self.replica, vec![request]);
-        let range =
-            self.link.call(TrafficClass::Bulk, frame, RANGE_TIMEOUT).await.map_err(io::Error::other)?;
+        let range = self.link.transfer(frame, RANGE_TIMEOUT).await.map_err(io::Error::other)?;
         if range.len() > MAX_RANGE_BYTES {
             return Err(io::Error::new(io::ErrorKind::InvalidData, "snapshot range is too large"));
         }

@@ -91,7 +91,7 @@ pub(super) async fn call_replica(
         ..request
     };
     let body =
-        peers.call_bulk(broker, REPLICA_READ_SERVICE, request.encode_to_vec().into(), READ_TIMEOUT).await;
+        peers.transfer(broker, REPLICA_READ_SERVICE, request.encode_to_vec().into(), READ_TIMEOUT).await;
     let body = body.map_err(|error| format!("the replica on broker {broker} cannot be read: {error}"))?;
     let response = ReplicaReadResponse::decode(body).map_err(|error| error.to_string())?;
     log.damage.record_peer(peer.id, response.is_damaged);

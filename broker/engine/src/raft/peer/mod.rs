@@ -95,6 +95,23 @@ impl Peers {
         self.0.link(broker).call(TrafficClass::Bulk, frame, timeout).await
     }
 
+    /// Like [`Peers::call_bulk`], for a response with many records. The timeout starts again while a slow link makes
+    /// progress, up to twenty times.
+    ///
+    /// # Errors
+    /// Same as [`Peers::call`].
+    pub async fn transfer(
+        &self,
+        broker: BrokerId,
+        service: u8,
+        body: Bytes,
+        timeout: Duration,
+    ) -> Result<Bytes, PeerRpcError> {
+        let frame = call_frame(service, body)?;
+        self.monitor_closely(broker);
+        self.0.link(broker).transfer(frame, timeout).await
+    }
+
     /// Sends an RPC to a service on the broker at `host:port`, such as a seed. Connects first if necessary.
     ///
     /// # Errors

@@ -22,6 +22,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::frame::{self, FrameError};
@@ -40,6 +41,8 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) const READ_BUFFER_BYTES: usize = 64 << 10;
 /// With less free space than this, a new buffer is allocated: a smaller read is not worth the system call.
 const MIN_READ_BYTES: usize = 16 << 10;
+/// A frame that takes longer than this to arrive reports its progress at this interval.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Identifies one of the two connections of a link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -97,15 +100,22 @@ impl Drop for FrameReader {
 }
 
 impl FrameReader {
-    /// Reads one or more complete frames and returns their bytes. Returns `None` at the end of the stream.
+    /// Reads one or more complete frames and returns their bytes. Returns no bytes if a slow frame has made progress,
+    /// and `None` at the end of the stream.
     ///
     /// # Cancel safety
     /// This method is cancel safe: bytes that were already read are kept for the next call.
     pub(crate) async fn next(&mut self) -> Result<Option<Bytes>, FrameReadError> {
+        let mut partial_since = None;
         loop {
             let (complete_len, partial_len) = frame::scan_frames(&self.buf)?;
             if complete_len > 0 {
                 return Ok(Some(self.buf.split_to(complete_len).freeze()));
+            }
+            if !self.buf.is_empty()
+                && partial_since.get_or_insert_with(Instant::now).elapsed() >= PROGRESS_INTERVAL
+            {
+                return Ok(Some(Bytes::new()));
             }
             let missing = partial_len.saturating_sub(self.buf.len());
             let spare = self.buf.capacity() - self.buf.len();

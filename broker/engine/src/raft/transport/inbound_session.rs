@@ -22,7 +22,7 @@ use super::append_dispatcher::{
 use super::connection::{FrameReader, TrafficClass};
 use super::frame::{Frame, FrameError, FrameKind, PRE_VOTE, RAFT_HEARTBEAT, REPLY};
 use super::outbound_link::rejection_frame;
-use super::outbound_queue::OutboundFrameQueue;
+use super::outbound_queue::{OutboundFrameQueue, PROGRESS_CALL_ID};
 use super::raft_message_codec::{
     AppendRequestBody, MalformedMessageError, SnapshotOffer, TransferLeaderRequestBody, VoteRequestBody,
     encode_append_reply, encode_vote, take_target_replica,
@@ -126,6 +126,10 @@ impl InboundSession {
             };
             if !self.links.record_contact(self.peer.broker_id, self.session_id, LinkDirection::Inbound) {
                 return SessionCloseReason::Stale;
+            }
+            if bytes.is_empty() {
+                // The peer's heartbeats wait behind the frame, so they get no reply that shows it a working connection.
+                self.send_response(Frame::reply(FrameKind::Call, 0, PROGRESS_CALL_ID, Vec::new()));
             }
             loop {
                 let end = match Frame::decode(&mut bytes) {

@@ -48,7 +48,7 @@ const MAX_IN_FLIGHT_APPENDS: usize = 16;
 const MAX_IN_FLIGHT_BYTES: usize = 4 << 20;
 /// Interval at which a stream that waits for its follower checks whether it should give up.
 const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(200);
-/// A stream ends after this long without a response. The follower may have a whole append window to write first.
+/// A stream ends after this long without a response to what the link has delivered. The follower may have a whole append window to write first.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout for a snapshot offer. The follower responds only after it has pulled all ranges, which may take
 /// hours. The wait also ends if the link closes.
@@ -269,6 +269,7 @@ impl RaftNetworkV2<TypeConfig> for RaftMemberRpcClient {
             ended: false,
             stall_timer: None,
             waited: Duration::ZERO,
+            slow_frames: 0,
         };
         async move { Ok(pipeline.boxed()) }.boxed()
     }
@@ -403,6 +404,8 @@ struct AppendPipeline<'s, S> {
     stall_timer: Option<Pin<Box<tokio::time::Sleep>>>,
     /// The approximate time for which the stream has been waiting for its next response.
     waited: Duration,
+    /// See [`OutboundPeerLink::is_delivering`].
+    slow_frames: u64,
 }
 
 impl<S> Unpin for AppendPipeline<'_, S> {}
@@ -502,7 +505,7 @@ where
         if mutant::is_active(Mutant::PurgeWaitsForFollower) {
             return Poll::Pending;
         }
-        let RaftMemberRpcClient { links, group, broker, .. } = self.client;
+        let RaftMemberRpcClient { links, link, group, broker, .. } = self.client;
         let reason = loop {
             ready!(
                 self.stall_timer
@@ -510,7 +513,9 @@ where
                     .poll_unpin(cx)
             );
             self.stall_timer = None;
-            self.waited += STALL_CHECK_INTERVAL;
+            if !link.is_delivering(*group, &mut self.slow_frames) {
+                self.waited += STALL_CHECK_INTERVAL;
+            }
             if links
                 .groups
                 .get(*group)

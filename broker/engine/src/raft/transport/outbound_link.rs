@@ -15,7 +15,7 @@ use super::super::error::PeerRpcError;
 use super::connection::{self, DialError, FrameReader, TrafficClass};
 use super::frame::{FAILED, Frame, FrameError, FrameKind, REPLY};
 use super::learner_pacer::LearnerPacer;
-use super::outbound_queue::{OutboundFrameQueue, PeerCallResult};
+use super::outbound_queue::{OutboundFrameQueue, PROGRESS_CALL_ID, PeerCallResult};
 use crate::raft::peer::handshake::{Hello, LocalIdentity};
 use crate::raft::peer::link_direction::LinkDirection;
 use crate::raft::peer::state::SharedPeerContext;
@@ -38,6 +38,8 @@ const SEED_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The connection is closed after this many heartbeat intervals without a message from the peer. Every third
 /// heartbeat gets a reply, so about six replies are missing by then.
 const MAX_SILENT_HEARTBEATS: u32 = 20;
+/// A transfer gets at most this many of its timeouts, because the slow frames on its connection may be those of others.
+const MAX_TRANSFER_TIMEOUTS: u32 = 20;
 
 /// The destination of a link.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -56,6 +58,8 @@ pub(crate) struct OutboundPeerLink {
     control: Arc<OutboundFrameQueue>,
     bulk: Arc<OutboundFrameQueue>,
     received: ConnectionReadCounters,
+    /// Counts the reads which showed that a slow frame is in transit, in either direction.
+    slow_frames: ConnectionReadCounters,
     /// Notified when a call on the bulk connection times out and nothing else was received on that connection
     /// in the meantime.
     bulk_silent: Notify,
@@ -70,7 +74,7 @@ pub(crate) struct OutboundPeerLink {
     rejection: Mutex<Option<String>>,
 }
 
-/// Number of reads that delivered frames, per connection. Peer liveness alone does not show that this
+/// Number of reads, per connection. Peer liveness alone does not show that this
 /// connection works, because traffic on the peer's own link also counts as contact, and a network failure may
 /// affect only one direction.
 #[derive(Default)]
@@ -129,6 +133,7 @@ impl OutboundPeerLink {
             control: Arc::default(),
             bulk: Arc::default(),
             received: ConnectionReadCounters::default(),
+            slow_frames: ConnectionReadCounters::default(),
             bulk_silent: Notify::new(),
             bulk_used: Notify::new(),
             peer_seen: Notify::new(),
@@ -188,21 +193,49 @@ impl OutboundPeerLink {
         self.control.defer_commit(commit)
     }
 
+    /// Returns true if the link is still delivering the group's appends, or has been busy with a slow frame since the
+    /// call that last updated `slow_frames`.
+    pub(crate) fn is_delivering(&self, group: u64, slow_frames: &mut u64) -> bool {
+        let current = self.slow_frames.control.load(Ordering::Relaxed);
+        std::mem::replace(slow_frames, current) != current || self.control.has_unsent_append(group)
+    }
+
     /// Sends a request and waits for its reply.
     pub(crate) async fn call(&self, class: TrafficClass, frame: Frame, timeout: Duration) -> PeerCallResult {
-        let received = self.received.for_class(class).load(Ordering::Relaxed);
-        let receiver = self.start_call(class, frame)?;
-        match tokio::time::timeout(timeout, receiver).await {
-            Ok(Ok(reply)) => reply,
-            Ok(Err(_)) => Err(PeerRpcError::Timeout("link closed".into())),
-            Err(_) => {
-                self.channel(class).on_call_timeout();
-                if class == TrafficClass::Bulk && self.received.bulk.load(Ordering::Relaxed) == received {
-                    self.bulk_silent.notify_waiters();
-                }
-                Err(PeerRpcError::Timeout(format!("no response within {} ms", timeout.as_millis())))
+        self.call_within(class, frame, timeout, 1).await
+    }
+
+    /// Like [`OutboundPeerLink::call`] on the bulk connection, but the timeout starts again while slow frames make progress.
+    pub(crate) async fn transfer(&self, frame: Frame, timeout: Duration) -> PeerCallResult {
+        self.call_within(TrafficClass::Bulk, frame, timeout, MAX_TRANSFER_TIMEOUTS).await
+    }
+
+    async fn call_within(
+        &self,
+        class: TrafficClass,
+        frame: Frame,
+        timeout: Duration,
+        max_timeouts: u32,
+    ) -> PeerCallResult {
+        let (started_at, received) = (Instant::now(), self.received.for_class(class).load(Ordering::Relaxed));
+        let mut receiver = self.start_call(class, frame)?;
+        let slow_frames = || self.slow_frames.for_class(class).load(Ordering::Relaxed);
+        for _ in 0..max_timeouts {
+            let before = slow_frames();
+            if let Ok(reply) = tokio::time::timeout(timeout, &mut receiver).await {
+                return reply.unwrap_or_else(|_| Err(PeerRpcError::Timeout("link closed".into())));
+            }
+            if slow_frames() == before {
+                break;
             }
         }
+        drop(receiver);
+        self.channel(class).on_call_timeout();
+        if class == TrafficClass::Bulk && self.received.bulk.load(Ordering::Relaxed) == received {
+            self.bulk_silent.notify_waiters();
+        }
+        let waited = if max_timeouts == 1 { timeout } else { started_at.elapsed() };
+        Err(PeerRpcError::Timeout(format!("no response within {} ms", waited.as_millis())))
     }
 
     /// Keeps the link connected until the task scope is cancelled or the link is no longer needed. Calls
@@ -400,6 +433,7 @@ impl OutboundPeerLink {
                 return LinkCloseReason::PeerRejected(reason);
             }
             self.received.for_class(class).fetch_add(1, Ordering::Relaxed);
+            self.slow_frames.for_class(class).fetch_add(u64::from(bytes.is_empty()), Ordering::Relaxed);
             loop {
                 match Frame::decode(&mut bytes) {
                     Ok(Some(frame)) if frame.kind == FrameKind::Heartbeat => {
@@ -410,6 +444,9 @@ impl OutboundPeerLink {
                         if let Err(end) = handle_hello_update(peers, frame) {
                             return end;
                         }
+                    }
+                    Ok(Some(frame)) if frame.kind == FrameKind::Call && frame.call_id == PROGRESS_CALL_ID => {
+                        self.slow_frames.for_class(class).fetch_add(1, Ordering::Relaxed);
                     }
                     Ok(Some(frame)) if frame.has_flag(REPLY) => {
                         channel.complete_call(frame.call_id, into_reply(frame))

@@ -24,6 +24,9 @@ const CHUNK_TARGET_BYTES: usize = 256 << 10;
 /// flight (32 MiB in units of at least 1 KiB), which leaves capacity for the votes of 10,000 groups.
 const MAX_QUEUED_FRAMES: usize = 64 << 10;
 
+/// A reply with this ID says that a slow frame is still arriving. No call has it, so older releases only count it as contact.
+pub(super) const PROGRESS_CALL_ID: u64 = 0;
+
 /// Outcome of a call.
 pub(crate) type PeerCallResult = Result<Bytes, PeerRpcError>;
 
@@ -146,6 +149,11 @@ impl OutboundFrameQueue {
         Ok(())
     }
 
+    /// Returns true if an append of the group still waits for its turn.
+    pub(crate) fn has_unsent_append(&self, group: u64) -> bool {
+        locked(&self.0).appends.contains_key(&group)
+    }
+
     /// Delivers a reply to the waiting caller. Replies to abandoned calls are dropped.
     pub(crate) fn complete_call(&self, call_id: u64, reply: PeerCallResult) {
         let caller = locked(&self.0).pending_calls.remove(&call_id);
@@ -191,7 +199,9 @@ impl OutboundFrameQueue {
         while state.handshake_done
             && let Some(frame) = state.pop(CHUNK_TARGET_BYTES.saturating_sub(chunk.len()), chunk.is_empty())
         {
-            chunk.push(frame);
+            if !state.is_abandoned_rpc(&frame) {
+                chunk.push(frame);
+            }
         }
         if chunk.is_empty() {
             state.waker = Some(cx.waker().clone());
@@ -210,6 +220,13 @@ impl OutboundFrameQueueState {
             return Err(PeerRpcError::Unreachable("send queue is full".into()));
         }
         Ok(())
+    }
+
+    /// On a slow link, a request that has timed out in the queue would only delay its own retry.
+    fn is_abandoned_rpc(&self, frame: &Frame) -> bool {
+        frame.kind == FrameKind::Call
+            && !frame.has_flag(REPLY)
+            && self.pending_calls.get(&frame.call_id).is_none_or(oneshot::Sender::is_closed)
     }
 
     fn push(&mut self, frame: Frame) -> Option<Waker> {
@@ -316,6 +333,15 @@ mod tests {
             [(FrameKind::Vote, 1), (FrameKind::Heartbeat, 1), (FrameKind::Append, 1)]
         );
         assert!(take_chunk(&channel).is_empty());
+    }
+
+    #[test]
+    fn rpc_is_not_sent_once_its_caller_has_given_up() {
+        let channel = OutboundFrameQueue::new_open();
+        let [abandoned, _waiting] =
+            [1, 2].map(|service| channel.call(frame(FrameKind::Call, service)).unwrap());
+        drop(abandoned);
+        assert_eq!(take_chunk(&channel), [(FrameKind::Call, 2)]);
     }
 
     #[test]
