@@ -446,8 +446,9 @@ fn endpoint(config: &ClientConfig, address: &str) -> Result<Endpoint, String> {
         .tcp_nodelay(true))
 }
 
-/// Maximum size of an HTTP/2 frame accepted from a broker.
-const MAX_FRAME_BYTES: u32 = 1 << 20;
+/// Maximum size of an HTTP/2 frame accepted from a broker. Only a complete frame counts as a sign of life, so on a slow
+/// link it must arrive within the keepalive interval.
+const MAX_FRAME_BYTES: u32 = 128 << 10;
 
 /// Returns the message of the innermost error, which has the actual reason (such as "connection refused").
 /// The outer errors are generic.

@@ -11,7 +11,7 @@ use std::time::Duration;
 use std::{io, iter};
 
 use api::{AdmittedClientConnection, Api, InFlightRequestPermit, Principal, RequestContext};
-use bytes::Bytes;
+use bytes::{Buf as _, Bytes};
 use engine::group::NAME_BYTES_MAX;
 use engine::runtime::BoxStream;
 use futures::future::{BoxFuture, FutureExt as _, OptionFuture, ready};
@@ -28,7 +28,7 @@ use crate::request_header::{RequestDecodeError, RequestHeader};
 use crate::session::KafkaConnectionSession;
 use crate::throttling;
 
-/// The connection is closed if writing a response takes longer than this.
+/// The connection is closed if the client accepts no byte of a response for this long.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time that a client has to authenticate after connecting, when security is enabled.
 const AUTHENTICATION_TIMEOUT: Duration = Duration::from_secs(30);
@@ -285,17 +285,34 @@ async fn write_frames(frames: Vec<Bytes>, writer: &mut (impl AsyncWrite + Unpin)
         return Ok(());
     }
     let mut message = ChunkedBuf::new(frames);
-    timeout(WRITE_TIMEOUT, async {
-        writer.write_all_buf(&mut message).await?;
-        writer.flush().await
-    })
-    .await
-    .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
+    while message.has_remaining() {
+        if timeout(WRITE_TIMEOUT, writer.write_buf(&mut message)).await?? == 0 {
+            return Err(io::ErrorKind::WriteZero.into());
+        }
+    }
+    timeout(WRITE_TIMEOUT, writer.flush()).await?
 }
 
 #[cfg(test)]
 mod tests {
+    use tokio::io::AsyncReadExt as _;
+
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn response_is_written_for_as_long_as_the_client_reads() {
+        let (mut broker, mut client) = tokio::io::duplex(1);
+        let read_slowly = async {
+            for _ in 0..3 {
+                tokio::time::sleep(WRITE_TIMEOUT / 2).await;
+                drop(timeout(WRITE_TIMEOUT, client.read_u8()).await);
+            }
+        };
+        let (result, ()) = tokio::join!(write_frames(vec![Bytes::from("slow")], &mut broker), read_slowly);
+        result.unwrap();
+        let error = write_frames(vec![Bytes::from("unread")], &mut broker).await.unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::TimedOut);
+    }
 
     #[tokio::test]
     async fn responses_before_a_close_are_sent_in_order_and_later_ones_are_not() {

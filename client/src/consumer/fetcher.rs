@@ -24,17 +24,16 @@ use super::offset_lookup::{self, LeaderOffsets, OffsetQuery, PARTITIONS_MAX};
 use super::partition_state::{
     InFlightFetchRef, NextFetchAction, PartitionFetchState, PositionResetCause, TopicIncarnationMatch,
 };
+use super::response_grace::{MIN_GRACE_PERIOD, ResponseGrace};
 use super::shared_state::{FetchedPartitionBatches, PositionsAndPrefetchState, SharedConsumerState};
 use crate::config::{ConsumerConfig, OffsetReset};
 use crate::error::{CallFailure, ClientError};
 use crate::metadata::{
     CachedTopicMetadata, ClusterMetadataSnapshot, LeaderLookupResult, MetadataUpdateReceiver,
 };
+use crate::non_poisoning_locks::Mutex;
 use crate::shared_client_state::ClientCore;
 use crate::time::{ms, sleep_until};
-
-/// Time allowed for a healthy broker to respond after the long poll has expired.
-const RESPONSE_GRACE_PERIOD: Duration = Duration::from_secs(2);
 
 pub(super) enum FetcherRpcResult {
     Fetched { call: u64, partitions: Vec<TopicPartition>, response: Result<pb::FetchResponse, CallFailure> },
@@ -64,6 +63,8 @@ pub(super) struct Fetcher {
     metadata: MetadataUpdateReceiver,
     pub(super) calls: JoinSet<FetcherRpcResult>,
     in_flight: InFlightFetches,
+    /// By broker.
+    grace_periods: BTreeMap<u32, Arc<Mutex<ResponseGrace>>>,
     /// Topics that are currently being looked up.
     pub(super) pending_lookups: BTreeSet<String>,
     rotation: usize,
@@ -83,6 +84,7 @@ impl Fetcher {
             shared,
             calls: JoinSet::new(),
             in_flight,
+            grace_periods: BTreeMap::new(),
             pending_lookups: BTreeSet::new(),
             rotation: 0,
         }
@@ -232,7 +234,7 @@ impl Fetcher {
         let BrokerFetchPlan { address, call, partitions, offset_queries } = request;
         if !offset_queries.is_empty() {
             let (core, address) = (Arc::clone(&self.core), address.clone());
-            let timeout = RESPONSE_GRACE_PERIOD;
+            let timeout = MIN_GRACE_PERIOD;
             self.calls.spawn(async move {
                 FetcherRpcResult::OffsetsResolved {
                     call,
@@ -273,13 +275,16 @@ impl Fetcher {
             gaps: true,
             filter: self.config.filter.clone(),
         };
-        let timeout = ms(self.config.fetch_max_wait_ms) + RESPONSE_GRACE_PERIOD;
+        let (wait, grace) =
+            (ms(self.config.fetch_max_wait_ms), self.grace_periods.entry(broker).or_default().clone());
+        let (timeout, wait_ends_at) = (wait + grace.lock().period(), Instant::now() + wait);
         let core = Arc::clone(&self.core);
         let handle = self.calls.spawn(async move {
             let response = core
                 .connections
                 .call(&address, timeout, |connection| async move { connection.broker().fetch(request).await })
                 .await;
+            grace.lock().record(wait_ends_at.elapsed());
             FetcherRpcResult::Fetched {
                 call,
                 partitions: partitions.into_iter().map(|(tp, _)| tp).collect(),

@@ -19,6 +19,7 @@ mod in_flight_fetches;
 mod notices;
 mod offset_lookup;
 mod partition_state;
+mod response_grace;
 mod shared_state;
 mod topic_changes;
 

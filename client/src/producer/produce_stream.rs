@@ -60,6 +60,8 @@ pub(crate) struct ProduceStream {
     in_flight: BTreeMap<u64, Vec<RequestBatchRef>>,
     /// When the stream last sent a request or received a response.
     last_used: Instant,
+    /// When the stream opened, or its oldest request got a response. A stuck request therefore still times out.
+    pub(crate) last_progress: Instant,
     /// The IDs of the pipelines that are waiting for capacity on this stream.
     pub(crate) waiting: BTreeSet<usize>,
     task: AbortHandle,
@@ -79,6 +81,7 @@ impl ProduceStream {
             outbox: VecDeque::new(),
             in_flight: BTreeMap::new(),
             last_used: Instant::now(),
+            last_progress: Instant::now(),
             waiting: BTreeSet::new(),
             task,
         }
@@ -105,6 +108,9 @@ impl ProduceStream {
     pub(crate) fn on_response(&mut self, correlation_id: u64) -> Option<Vec<RequestBatchRef>> {
         let items = self.in_flight.remove(&correlation_id);
         self.last_used = Instant::now();
+        if self.in_flight.first_key_value().is_none_or(|(oldest, _)| *oldest > correlation_id) {
+            self.last_progress = self.last_used;
+        }
         self.flush_outbox();
         items
     }

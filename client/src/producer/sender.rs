@@ -309,9 +309,11 @@ impl Sender {
         pipeline.queue.set_last_error(Some(ApiError::new(ErrorCode::OutcomeUnknown, reason)));
         self.core.metadata.request_refresh();
         let timeout = ms(write_timeout_ms(&self.cx.config)) + RESPONSE_GRACE;
-        if elapsed >= timeout
-            && self.streams.get(&sent.broker).is_some_and(|stream| stream.id == sent.stream_id)
-        {
+        // On a slow link, a request waits behind the earlier ones.
+        let is_stalled = |stream: &ProduceStream| {
+            stream.id == sent.stream_id && now.saturating_duration_since(stream.last_progress) >= timeout
+        };
+        if elapsed >= timeout && self.streams.get(&sent.broker).is_some_and(is_stalled) {
             let error = ApiError::new(
                 ErrorCode::OutcomeUnknown,
                 format!("broker {} did not respond within {} ms", sent.broker, elapsed.as_millis()),

@@ -11,7 +11,7 @@ use altair_client::{ByteStream, ClientConfig, Connect};
 use bytes::{Bytes, BytesMut};
 use futures::future::BoxFuture;
 use futures::{FutureExt, Stream, StreamExt};
-use tokio::io::DuplexStream;
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, DuplexStream};
 use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio_stream::wrappers::ReceiverStream;
@@ -202,6 +202,8 @@ struct InMemoryNetwork {
     /// are never read.
     frozen: Mutex<BTreeMap<String, Vec<DuplexStream>>>,
     relays: Mutex<ByteRelayTasks>,
+    /// The bytes per second of each direction of new connections.
+    bandwidth: Mutex<Option<u32>>,
 }
 
 /// The tasks that relay bytes between clients and brokers, and their abort handles by broker address.
@@ -228,8 +230,16 @@ impl Connect for InMemoryConnector {
             let (mut relay, server) = tokio::io::duplex(64 << 10);
             {
                 let mut relays = network.relays.lock().unwrap();
+                let bandwidth = *network.bandwidth.lock().unwrap();
                 let handle = relays.0.spawn(async move {
-                    let _result = tokio::io::copy_bidirectional(&mut remote_end, &mut relay).await;
+                    let Some(rate) = bandwidth else {
+                        return drop(tokio::io::copy_bidirectional(&mut remote_end, &mut relay).await);
+                    };
+                    let (client, broker) = (tokio::io::split(remote_end), tokio::io::split(relay));
+                    tokio::select! {
+                        _ = copy_slowly(client.0, broker.1, rate) => {}
+                        _ = copy_slowly(broker.0, client.1, rate) => {}
+                    }
                 });
                 relays.1.entry(address).or_default().push(handle);
             }
@@ -240,7 +250,24 @@ impl Connect for InMemoryConnector {
     }
 }
 
+async fn copy_slowly(
+    mut from: impl AsyncRead + Unpin,
+    mut to: impl AsyncWrite + Unpin,
+    rate: u32,
+) -> io::Result<()> {
+    let mut chunk = [0; 4 << 10];
+    while let len @ 1.. = from.read(&mut chunk).await? {
+        tokio::time::sleep(Duration::from_secs(len as u64) / rate).await;
+        to.write_all(&chunk[..len]).await?;
+    }
+    Ok(())
+}
+
 impl FakeCluster {
+    pub(crate) fn limit_bandwidth(&self, bytes_per_second: u32) {
+        *self.network.bandwidth.lock().unwrap() = Some(bytes_per_second);
+    }
+
     pub(crate) fn start(brokers: u32, topic: &str, partitions: u32) -> Self {
         let topics = BTreeMap::from([(topic.to_owned(), empty_partitions(partitions, brokers))]);
         let state: SharedFakeClusterState =

@@ -16,3 +16,4 @@ mod producer_buffer;
 mod producer_fault_tests;
 mod producer_random_fault_tests;
 mod producer_topic_changes;
+mod slow_link_tests;
