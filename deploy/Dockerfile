@@ -1,9 +1,11 @@
 # Builds Altair from source. Needs access to a container registry for the Rust base image:
-#   docker build -f deploy/Dockerfile -t altair:dev .
+#   docker build -f deploy/Dockerfile --build-arg SOURCE_COMMIT=$(git rev-parse --short=8 HEAD) -t altair:dev .
 # Without a registry, `just image` builds the same image from a locally compiled binary.
 FROM rust:1.95-bookworm AS build
 WORKDIR /src
 COPY . .
+# For `altair --version`, because the build context has no .git directory.
+ARG SOURCE_COMMIT
 # crt-static applies only to the final crate, so the dependencies are compiled as in any other build.
 RUN CARGO_PROFILE_RELEASE_STRIP=symbols cargo rustc --release --locked -p altair --bin altair -- -C target-feature=+crt-static \
  && mkdir -p /out/var/lib/altair \

@@ -386,3 +386,15 @@ async fn private_key_in_place_of_a_setting_is_not_printed() {
         assert!(text.contains("[redacted]") && !text.contains(key.lines().nth(1).unwrap()), "{text}");
     }
 }
+
+#[test]
+fn version_names_the_commit_and_the_feature_level() {
+    let output = Command::new(env!("CARGO_BIN_EXE_altair")).arg("--version").output().unwrap();
+    let mut git = Command::new("git");
+    git.current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/..")).args(["--git-dir=.git", "rev-parse", "HEAD"]);
+    let head = git.output().ok().filter(|git| git.status.success() && option_env!("SOURCE_COMMIT").is_none());
+    let commit = head.map(|head| String::from_utf8_lossy(&head.stdout[..8]).into_owned()).unwrap_or_default();
+    let (text, level) = (stdout_lines(&output).concat(), engine::metadata::feature_level::NEWEST);
+    assert!(text.starts_with(&format!("altair {} (commit {commit}", env!("CARGO_PKG_VERSION"))), "{text}");
+    assert!(text.ends_with(&format!(", feature level {level})")), "{text}");
+}

@@ -38,6 +38,7 @@ const MAX_MAIN_LINES: usize = 80;
 const ALLOWED_CRATE_DEPS: &[(&str, &str, &[&str])] = &[
     ("wire", "wire", &[]),
     ("mutant", "common/mutant", &[]),
+    ("source-commit", "common/source-commit", &[]),
     ("disk", "storage/disk", &[]),
     ("disk-scheduler", "storage/disk-scheduler", &["disk"]),
     ("encryption", "storage/encryption", &["mutant", "disk", "raft-store", "text-encoding"]),
@@ -127,6 +128,7 @@ const ALLOWED_CRATE_DEPS: &[(&str, &str, &[&str])] = &[
             "mirror",
             "object-storage",
             "settings",
+            "source-commit",
             "wire",
             "disk",
             "encryption",

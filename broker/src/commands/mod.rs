@@ -11,6 +11,7 @@ mod serve;
 
 use std::ffi::OsString;
 use std::process::ExitCode;
+use std::sync::LazyLock;
 
 use broker::config::ConfigError;
 use clap::{Parser, Subcommand};
@@ -18,9 +19,15 @@ use clap::{Parser, Subcommand};
 /// Exit code for an invalid configuration. It is the same as for an invalid command line.
 const EXIT_USAGE: u8 = 2;
 
+/// Releases are named by their commits. Only the binary may use the macro, or each commit would rebuild more.
+static LONG_VERSION: LazyLock<String> = LazyLock::new(|| {
+    let (commit, level) = (source_commit::source_commit!(), engine::metadata::feature_level::NEWEST);
+    format!("{} (commit {commit}, feature level {level})", env!("CARGO_PKG_VERSION"))
+});
+
 /// Altair, a clustered, Kafka-compatible message broker.
 #[derive(Debug, Parser)]
-#[command(name = "altair", version, propagate_version = true)]
+#[command(name = "altair", version, long_version = LONG_VERSION.as_str(), propagate_version = true)]
 pub(crate) struct Args {
     #[command(subcommand)]
     command: Command,
