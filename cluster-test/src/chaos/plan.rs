@@ -57,6 +57,11 @@ const FAMILIES: &[FaultFamily] = &[
     (SLOW_LINK, true, |sampler| {
         FaultAction::Links(NetworkPartitionShape::Isolate, LinkState::Shaped(sampler.slow_link()))
     }),
+    ("narrow-link", true, |sampler| {
+        let bytes_per_second = Some(sampler.one_of(&[375_000, 3_000_000]));
+        let shape = LinkShaping { bytes_per_second, ..LinkShaping::default() };
+        FaultAction::Links(NetworkPartitionShape::IsolateFromBrokers, LinkState::Shaped(shape))
+    }),
     ("loss", true, |sampler| {
         FaultAction::Links(NetworkPartitionShape::Isolate, LinkState::Shaped(sampler.lossy_link()))
     }),
@@ -249,7 +254,7 @@ fn maybe_delay_heartbeats(kind: &str, action: FaultAction, seed: u64) -> FaultAc
     }
     FaultAction::Links(
         NetworkPartitionShape::Isolate,
-        LinkState::Shaped(LinkShaping { delay_ms: 1_500, jitter_ms: 1_400, loss_permille: 0 }),
+        LinkState::Shaped(LinkShaping { delay_ms: 1_500, jitter_ms: 1_400, ..LinkShaping::default() }),
     )
 }
 
@@ -324,7 +329,7 @@ impl FaultParameterSampler<'_> {
 
     fn slow_link(&self) -> LinkShaping {
         let delay_ms = self.one_of(&[5, 20, 80, 250]);
-        LinkShaping { delay_ms, jitter_ms: self.in_range(0, delay_ms / 2), loss_permille: 0 }
+        LinkShaping { delay_ms, jitter_ms: self.in_range(0, delay_ms / 2), ..LinkShaping::default() }
     }
 
     fn lossy_link(&self) -> LinkShaping {
@@ -332,6 +337,7 @@ impl FaultParameterSampler<'_> {
             delay_ms: self.in_range(1, 10),
             jitter_ms: self.in_range(0, 8),
             loss_permille: self.one_of(&[10, 50, 200]),
+            bytes_per_second: None,
         }
     }
 }

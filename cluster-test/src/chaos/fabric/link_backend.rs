@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use anyhow::Result;
 
@@ -14,7 +15,7 @@ pub enum LinkEndpoint {
     Clients,
 }
 
-/// Traffic shaping parameters of a link: delay, jitter and packet loss.
+/// Traffic shaping parameters of a link: delay, jitter, packet loss and bandwidth.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct LinkShaping {
     /// Delay of each packet or chunk, in milliseconds.
@@ -24,6 +25,15 @@ pub struct LinkShaping {
     pub jitter_ms: u32,
     /// Number of packets lost per 1,000. Requires [`FaultInjectionCapability::PacketLoss`].
     pub loss_permille: u32,
+    /// The bandwidth, if it is limited. A proxy applies it to each connection.
+    pub bytes_per_second: Option<u32>,
+}
+
+impl LinkShaping {
+    /// Returns for how long these bytes occupy the link.
+    pub(super) fn transmission_time(self, bytes: usize) -> Duration {
+        self.bytes_per_second.map_or(Duration::ZERO, |rate| Duration::from_secs(bytes as u64) / rate.max(1))
+    }
 }
 
 /// The current behaviour of a link.

@@ -23,6 +23,8 @@ pub(super) const NFQUEUE_NUMBER: u16 = 1;
 const MAX_QUEUED_PACKETS: u32 = 4096;
 /// How long the worker sleeps when no packet has arrived. This is also the precision of every delay.
 const IDLE_SLEEP: Duration = Duration::from_micros(300);
+/// Like a router, a link of limited bandwidth drops the packets that would wait longer than this.
+const MAX_QUEUEING_DELAY: Duration = Duration::from_millis(100);
 
 /// Handle to the thread that delays and drops packets. Dropping it stops the thread and closes the queue.
 #[derive(Debug)]
@@ -44,6 +46,7 @@ impl PacketShaper {
         let worker = ShaperWorker {
             queue,
             links: LinkStates::new(),
+            busy_until: BTreeMap::new(),
             pending: BTreeMap::new(),
             packets_received: 0,
             random,
@@ -72,6 +75,8 @@ struct ShaperWorker {
     links: LinkStates,
     /// Queued packets, ordered by release time and then by arrival.
     pending: BTreeMap<(Instant, u64), (OptionalPacketLink, Message)>,
+    /// When each link of limited bandwidth has sent its queue.
+    busy_until: BTreeMap<OptionalPacketLink, Instant>,
     packets_received: u64,
     random: StdRng,
 }
@@ -106,13 +111,18 @@ impl ShaperWorker {
         let link = packet_link(message.get_payload());
         let mut delay = Duration::ZERO;
         if let Some(&LinkState::Shaped(shape)) = link.and_then(|link| self.links.get(&link)) {
-            if self.random.random_range(0..1000) < shape.loss_permille {
+            let now = Instant::now();
+            let queued =
+                self.busy_until.get(&link).map_or(Duration::ZERO, |end| end.saturating_duration_since(now));
+            if self.random.random_range(0..1000) < shape.loss_permille || queued > MAX_QUEUEING_DELAY {
                 return self.send_verdict(message, Verdict::Drop);
             }
+            let sent_after = queued + shape.transmission_time(message.get_original_len());
+            self.busy_until.insert(link, now + sent_after);
             let jitter_micros = i64::from(shape.jitter_ms) * 1000;
             let micros =
                 i64::from(shape.delay_ms) * 1000 + self.random.random_range(-jitter_micros..=jitter_micros);
-            delay = Duration::from_micros(u64::try_from(micros).unwrap_or(0));
+            delay = sent_after + Duration::from_micros(u64::try_from(micros).unwrap_or(0));
         }
         self.pending.insert((Instant::now() + delay, self.packets_received), (link, message));
     }

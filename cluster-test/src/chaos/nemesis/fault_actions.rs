@@ -12,7 +12,7 @@ use super::storage_faults::BitFlipFileScope;
 use super::strace_disk_faults::{DiskFault, StraceProcess};
 use super::{FaultSkippedError, Nemesis, UndoAction, storage_faults};
 use crate::chaos::degradation::{Degradation, DutyCycle};
-use crate::chaos::fabric::{ClusterWithFaultNetwork, LinkState};
+use crate::chaos::fabric::{ClusterWithFaultNetwork, LinkShaping, LinkState};
 use crate::chaos::fault::FaultAction;
 use crate::chaos::topic_layout::LeaderAndReplicaLayout;
 use crate::harness::eventually;
@@ -279,6 +279,7 @@ fn describe_link_state(state: LinkState) -> String {
         LinkState::BlackHole => "black hole".to_owned(),
         LinkState::Reset => "reset".to_owned(),
         LinkState::Held => "held".to_owned(),
+        LinkState::Shaped(LinkShaping { bytes_per_second: Some(rate), .. }) => format!("{rate} bytes/s"),
         LinkState::Shaped(shape) => {
             format!("{}±{} ms delay, {}‰ packet loss", shape.delay_ms, shape.jitter_ms, shape.loss_permille)
         }

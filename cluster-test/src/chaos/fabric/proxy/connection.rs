@@ -102,9 +102,12 @@ async fn write_loop(
     loop {
         let event = receiver.recv().await;
         let is_end = !matches!(event, Some(ProxyReadEvent::Bytes { .. }));
-        if let Some(ProxyReadEvent::Bytes { read_at, .. }) = &event {
-            let delay = sample_delay(link_state(&links.borrow(), link), &mut rng);
-            not_before = not_before.max(*read_at + delay);
+        if let Some(ProxyReadEvent::Bytes { read_at, bytes, .. }) = &event {
+            let state = link_state(&links.borrow(), link);
+            not_before = not_before.max(*read_at + sample_delay(state, &mut rng));
+            if let LinkState::Shaped(shape) = state {
+                not_before += shape.transmission_time(bytes.len());
+            }
             tokio::time::sleep_until(not_before).await;
         }
         // The end of a stream is never dropped: it waits until the link is restored. An error means that the

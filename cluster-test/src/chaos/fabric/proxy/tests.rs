@@ -206,7 +206,11 @@ async fn held_data_is_delivered_after_the_sender_disconnects() {
 #[tokio::test]
 async fn slow_link_delays_chunks_and_preserves_their_order() {
     let fixture = start_fixture().await;
-    fixture.set_link_state(LinkState::Shaped(LinkShaping { delay_ms: 45, jitter_ms: 15, loss_permille: 0 }));
+    fixture.set_link_state(LinkState::Shaped(LinkShaping {
+        delay_ms: 45,
+        jitter_ms: 15,
+        ..LinkShaping::default()
+    }));
     let min_delay = Duration::from_millis(30);
     let mut stream = fixture.connect().await;
     let started_at = Instant::now();
@@ -220,6 +224,19 @@ async fn slow_link_delays_chunks_and_preserves_their_order() {
     assert_reads(&mut stream, &expected[1..]).await;
     // Chunks are delayed concurrently, so fifty chunks take less than fifty delays.
     assert!(started_at.elapsed() < min_delay * 50, "{:?}", started_at.elapsed());
+}
+
+#[tokio::test]
+async fn narrow_link_delivers_no_more_than_its_bandwidth() {
+    let fixture = start_fixture().await;
+    fixture.set_link_state(LinkState::Shaped(LinkShaping {
+        bytes_per_second: Some(100),
+        ..LinkShaping::default()
+    }));
+    let (mut stream, started_at) = (fixture.connect().await, Instant::now());
+    stream.write_all(b"ten bytes.").await.unwrap();
+    assert_reads(&mut stream, b"ten bytes.").await;
+    assert!(started_at.elapsed() >= Duration::from_millis(100), "{:?}", started_at.elapsed());
 }
 
 #[tokio::test]
