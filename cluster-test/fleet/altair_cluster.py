@@ -49,7 +49,7 @@ class AltairCluster(FleetCluster):
     def add_broker(self) -> None:
         """Follow docs/operations.md."""
         seeds = {"cluster.seeds": self.addresses("peer"), "cluster.bootstrap_expect": self.count}
-        self.broker(ADDED_BROKER).settings = seeds
+        self.broker(ADDED_BROKER).settings |= seeds
         self.start(ADDED_BROKER)
         self.administer("cluster", "health", "--wait", f"--brokers={ADDED_BROKER}")
         self.administer("cluster", "rebalance", "--wait")

@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass
 
-KAFKA_LIBRARIES = ("java", "librdkafka", "franz-go", "kafkajs")
+KAFKA_LIBRARIES = ("java", "librdkafka", "franz-go", "sarama", "kafkajs")
 IDEMPOTENT_KAFKA_LIBRARIES = ("java", "franz-go")
 """With their default settings; see the table in docs/delivery-guarantees.md."""
 SDKS = ("python-sdk", "js-sdk", "go-sdk")

@@ -14,6 +14,7 @@ from fleet import Fleet
 from fleet_cluster import FleetCluster, Measurements, Roles
 from shapes import Shape, list_shapes
 from unclean_recovery import lose_majority_and_recover, replace_lost_brokers
+from zone_loss import lose_zone, set_up_zones
 
 Step = Callable[[FleetCluster, Roles], Measurements | None]
 
@@ -35,6 +36,7 @@ class Fault:
     """The planned operation whose cluster it can continue to use, because that has added little data."""
     starts_with_last_release: bool = False
     needs_altair: bool = False
+    needs_own_cluster: bool = False
     lose_data: Callable[[Fleet, Roles], Measurements] | None = None
     """A disaster and its recovery, which precede `inject`. They may fence transactional producers."""
 
@@ -132,6 +134,7 @@ OPERATIONS = [
     Fault("restart", "X", partial(run_steps, [partial(planned.restart_brokers, "X")])),
     Fault("restart-controller", "C", partial(run_steps, [partial(planned.restart_brokers, "C")])),
     Fault("flapping-link", "X", flap_link),
+    Fault("zone-loss", "X", lose_zone, set_up=set_up_zones, needs_altair=True, needs_own_cluster=True),
 ]
 DISASTERS = [
     Fault(name, "X", replace_lost_brokers, needs_altair=True, lose_data=lose_data)

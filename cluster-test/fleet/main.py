@@ -147,8 +147,11 @@ def run_rounds(options: argparse.Namespace) -> Iterator[RoundResult]:
             while faults:
                 fault = faults.popleft()
                 needs_scrub = fault.is_planned or load is not None
-                is_last = not faults or (
-                    (needs_scrub or faults[0].is_planned) and faults[0].follows != fault.name
+                is_last = (
+                    not faults
+                    or fault.needs_own_cluster
+                    or faults[0].needs_own_cluster
+                    or ((needs_scrub or faults[0].is_planned) and faults[0].follows != fault.name)
                 )
                 result = runner.run(fault, compares_replicas=needs_scrub and is_last and not options.no_scrub)
                 yield result

@@ -189,7 +189,7 @@ class RoundRunner:
         try:
             self.cluster.wait_for_health()
             self.fleet.log("healthy")
-            if fault.lose_data:
+            if fault.lose_data or fault.needs_own_cluster:
                 return False
             wait_for_leaders = partial(eventually, self.cluster.require_spread_leaders, backoff_secs=0.5)
             if self._round == 1:

@@ -1,7 +1,7 @@
-// Command fleetdriver runs the fleet's clients of franz-go or of the Go SDK. cluster-test/fleet/driver.py
+// Command fleetdriver runs the fleet's clients of franz-go, Sarama or the Go SDK. cluster-test/fleet/driver.py
 // describes the protocol.
 //
-// Usage: fleetdriver franz-go|go-sdk
+// Usage: fleetdriver franz-go|sarama|go-sdk
 package main
 
 import (
@@ -31,8 +31,11 @@ type sendFunc func(partition int32, value string)
 func main() {
 	log.SetFlags(log.Lmicroseconds)
 	start := startSDK
-	if os.Args[1] == "franz-go" {
+	switch os.Args[1] {
+	case "franz-go":
 		start = startFranz
+	case "sarama":
+		start = startSarama
 	}
 	clients := map[string]*client{}
 	for input := bufio.NewScanner(os.Stdin); input.Scan(); {
