@@ -64,6 +64,17 @@ check_simulator_links() {
   for seed in 4 7; do simulate --links --nodes 5 --seeds "$(one_seed "$seed")"; done
 }
 
+define simulator-scenarios quick,full 'Lost zones, links of limited bandwidth, and broken links around a restart or a repair'
+check_simulator_scenarios() {
+  local scenario seeds=0..1
+  if is_full; then seeds=$ALTAIR_SEED..$((ALTAIR_SEED + 40)); fi
+  for scenario in zone-loss slow-link stale-address repaired-link lost-majority withdrawn-leader; do
+    simulate --scenario "$scenario" --seeds "$seeds"
+  done
+  # Five brokers that have grown from one zone.
+  simulate --scenario zone-loss --seeds 5..6
+}
+
 define mutants quick,full 'The simulator detects deliberate bugs'
 check_mutants() {
   # Most seeds detect these mutants.

@@ -55,7 +55,8 @@ section! {
             default_worker_threads(std::thread::available_parallelism().map_or(1, usize::from));
         /// Delay before a graceful shutdown begins. During the delay the broker keeps serving requests while
         /// `/health/ready` reports that it is not ready, so that load balancers stop routing clients to it
-        /// before it exits.
+        /// before it exits. The shutdown needs up to 20 seconds more, and the supplied systemd unit and Compose files
+        /// kill the broker after 30 seconds, the Helm chart after 60.
         pub stop_delay_ms: u64 as MillisSetting [AllowedRange::Between(0, 300 * SECOND)] = 0;
         /// Maximum time for which `/health/ready` waits, after a start, until this broker's replicas are in sync.
         /// The broker serves requests in the meantime. 0 disables the wait.
