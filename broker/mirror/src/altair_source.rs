@@ -47,6 +47,9 @@ impl AltairSource {
         let mut client = ClientConfig {
             client_id: api::MIRROR_CLIENT_ID.to_owned(),
             connect_timeout_ms: CONNECT_TIMEOUT_MS,
+            // The mirror limits each of its calls by itself.
+            request_timeout_ms: u32::try_from(crate::fetch_size::SLOW_FETCH_TIMEOUT.as_millis())
+                .unwrap_or(u32::MAX),
             message_bytes_max: MAX_RESPONSE_BYTES,
             // The mirror retries by itself, and reports the error in the meantime.
             retry: RetryConfig { retries: 2, ..RetryConfig::default() },

@@ -26,7 +26,7 @@ use crate::schema_conflicts::SchemaConflicts;
 use crate::source::{FetchPosition, OpenSource, Source, SourceConfig, SourceCredentials, SourceMetadata};
 
 /// Timeout for every call to the source.
-const SOURCE_TIMEOUT: Duration = Duration::from_secs(15);
+pub(crate) const SOURCE_TIMEOUT: Duration = Duration::from_secs(15);
 /// Maximum number of concurrent requests in [`run_all`].
 const MAX_CONCURRENT_REQUESTS: usize = 64;
 /// Interval at which tasks check the state of their mirror and the leadership of this broker.
@@ -220,10 +220,17 @@ pub(crate) fn not_ready(message: impl Into<String>) -> ApiError {
 pub(crate) fn call_source<'a, T: 'a>(
     call: impl Future<Output = Result<T, ApiError>> + Send + 'a,
 ) -> BoxFuture<'a, Result<T, ApiError>> {
+    call_source_within(SOURCE_TIMEOUT, call)
+}
+
+pub(crate) fn call_source_within<'a, T: 'a>(
+    limit: Duration,
+    call: impl Future<Output = Result<T, ApiError>> + Send + 'a,
+) -> BoxFuture<'a, Result<T, ApiError>> {
     Box::pin(async move {
         let timed_out =
             || ApiError::new(ErrorCode::Unavailable, "the source cluster did not respond in time");
-        timeout(SOURCE_TIMEOUT, call).await.unwrap_or_else(|_| Err(timed_out()))
+        timeout(limit, call).await.unwrap_or_else(|_| Err(timed_out()))
     })
 }
 

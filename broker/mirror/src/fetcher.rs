@@ -11,15 +11,12 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{Instant, sleep_until};
 use wire::api_error::ApiError;
 
-use crate::context::{MirrorContext, call_source, not_ready};
+use crate::context::{MirrorContext, call_source_within, not_ready};
 use crate::fetch_queue::{FetchKind, QueuedFetch};
+use crate::fetch_size::FetchSize;
 use crate::schemas;
 use crate::source::{FetchPosition, SourceFetch, SourceMetadata};
 
-/// Size limit of a response. One request per round trip of 100 ms then carries 80 MiB/s.
-const MAX_FETCH_BYTES: u32 = 8 << 20;
-/// Each failed request halves the size limit, down to this value, so that a slow link still makes progress.
-const MIN_FETCH_BYTES: u32 = 256 << 10;
 /// Limit on the fetched bytes that wait to be appended, per mirror and broker.
 const MAX_BUFFERED_BYTES: u32 = 64 << 20;
 /// Concurrent requests per source broker and [`FetchKind`]. With several, a partition whose append has just
@@ -38,15 +35,15 @@ type Route = (String, FetchKind);
 struct RouteState {
     waiting: Vec<QueuedFetch>,
     in_flight: usize,
-    /// Number of times that the size limit has been halved.
-    size_shift: u32,
+    size: FetchSize,
 }
 
 /// Serves the fetches in `queue` until the future is dropped.
 pub(crate) async fn run(context: &MirrorContext, mut queue: mpsc::Receiver<QueuedFetch>) {
     let budget = Arc::new(Semaphore::new(MAX_BUFFERED_BYTES as usize));
     let mut routes: BTreeMap<Route, RouteState> = BTreeMap::new();
-    let mut requests: FuturesUnordered<BoxFuture<'_, (Route, RequestOutcome)>> = FuturesUnordered::new();
+    let mut requests: FuturesUnordered<BoxFuture<'_, (Route, RequestOutcome, Duration)>> =
+        FuturesUnordered::new();
     let mut refresh: Fuse<BoxFuture<'_, Result<SourceMetadata, ApiError>>> = Fuse::terminated();
     let (mut metadata, mut refreshed_at, mut is_stale) = (SourceMetadata::default(), Instant::now(), true);
     // The fetches whose leader is unknown. They are retried once after the next metadata refresh.
@@ -67,13 +64,10 @@ pub(crate) async fn run(context: &MirrorContext, mut queue: mpsc::Receiver<Queue
                     }
                 }
             }
-            Some((route, outcome)) = requests.next() => {
+            Some((route, outcome, duration)) = requests.next() => {
                 let state = routes.entry(route).or_default();
                 state.in_flight -= 1;
-                state.size_shift = match outcome {
-                    RequestOutcome::Failed => (state.size_shift + 1).min((MAX_FETCH_BYTES / MIN_FETCH_BYTES).ilog2()),
-                    _ => state.size_shift.saturating_sub(1),
-                };
+                state.size.record(outcome == RequestOutcome::Failed, duration);
                 is_stale |= outcome != RequestOutcome::Succeeded;
             }
             count = queue.recv_many(&mut received, MAX_PARTITIONS_PER_REQUEST) => if count == 0 { return },
@@ -87,10 +81,9 @@ pub(crate) async fn run(context: &MirrorContext, mut queue: mpsc::Receiver<Queue
         for (route, state) in &mut routes {
             while state.in_flight < MAX_IN_FLIGHT && !state.waiting.is_empty() {
                 let count = state.waiting.len().min(MAX_PARTITIONS_PER_REQUEST);
-                let (fetches, max_bytes) =
-                    (state.waiting.drain(..count).collect(), MAX_FETCH_BYTES >> state.size_shift);
+                let fetches = state.waiting.drain(..count).collect();
                 requests
-                    .push(send_request(context, route.clone(), fetches, max_bytes, budget.clone()).boxed());
+                    .push(send_request(context, route.clone(), fetches, state.size, budget.clone()).boxed());
                 state.in_flight += 1;
             }
         }
@@ -116,13 +109,15 @@ enum RequestOutcome {
     Failed,
 }
 
+/// Returns the time that the source has taken, with the outcome.
 async fn send_request(
     context: &MirrorContext,
     (address, kind): Route,
     mut fetches: Vec<QueuedFetch>,
-    max_bytes: u32,
+    size: FetchSize,
     budget: Arc<Semaphore>,
-) -> (Route, RequestOutcome) {
+) -> (Route, RequestOutcome, Duration) {
+    let (max_bytes, started_at) = (size.max_bytes(), Instant::now());
     // The first partitions can fill the response, so each must get its turn.
     let first = context.random.range(0..fetches.len() as u64);
     fetches.rotate_left(usize::try_from(first).unwrap_or_default());
@@ -136,7 +131,9 @@ async fn send_request(
     };
     let partitions = fetches.iter().map(|fetch| fetch.position.clone()).collect();
     let request = SourceFetch { partitions, max_bytes, partition_max_bytes, max_wait };
-    let mut response = call_source(context.source.reader.fetch(&address, request)).await;
+    let mut response =
+        call_source_within(size.timeout(), context.source.reader.fetch(&address, request)).await;
+    let duration = started_at.elapsed();
     if kind == FetchKind::Records && response.is_ok() {
         // Consumers must be able to decode a record as soon as it is appended.
         response = schemas::catch_up(context).await.and(response);
@@ -149,7 +146,7 @@ async fn send_request(
             for fetch in fetches {
                 let _ = fetch.response.send(Err(error.clone()));
             }
-            return ((address, kind), RequestOutcome::Failed);
+            return ((address, kind), RequestOutcome::Failed, duration);
         }
     };
     let outcome = if results.iter().all(Result::is_ok) {
@@ -164,5 +161,5 @@ async fn send_request(
         let permit = if bytes == 0 { None } else { budget.clone().acquire_many_owned(bytes).await.ok() };
         let _ = fetch.response.send(result.map(|fetched| (fetched, permit)));
     }
-    ((address, kind), outcome)
+    ((address, kind), outcome, duration)
 }

@@ -18,6 +18,7 @@ mod controller;
 mod copier;
 mod failure_reporter;
 mod fetch_queue;
+mod fetch_size;
 mod fetcher;
 mod group_offsets;
 mod metrics;

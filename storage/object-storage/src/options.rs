@@ -9,7 +9,8 @@ pub(crate) const TIMED_OUT: &str = "the request timed out";
 pub struct StoreOptions {
     /// Limits each wait for an unresponsive server.
     pub timeout: Duration,
-    /// Limits a request, including its retries. Each page of a bucket's listing is one request.
+    /// Limits a request, including its retries. Each page of a bucket's listing is one request. The download
+    /// of an object from a bucket may take fifteen times as long.
     pub deadline: Option<Duration>,
     /// Maximum attempts for a request that fails with a transient error.
     pub max_attempts: u32,

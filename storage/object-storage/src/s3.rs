@@ -35,6 +35,7 @@ use crate::store::{FileEntry, ObjectStore, StoreError};
 
 /// Maximum attempts if the server has never responded, because its address may be wrong.
 const MAX_INITIAL_ATTEMPTS: u32 = 7;
+const DOWNLOAD_DEADLINE_FACTOR: u32 = 15;
 /// S3 error codes that are transient even if the HTTP status does not indicate it.
 const TRANSIENT_ERROR_CODES: [&str; 4] = ["RequestTimeout", "SlowDown", "Throttling", "OperationAborted"];
 const MIN_RETRY_BACKOFF: Duration = Duration::from_millis(200);
@@ -128,7 +129,14 @@ impl S3Store {
         operation: &str,
         request: S3Request<'_>,
     ) -> Result<Option<Response<Bytes>>, StoreError> {
-        let result = self.options.within_deadline(self.retry(operation, &request).boxed()).await;
+        // The HTTP client ends a download that stalls, so one that makes progress may take much longer.
+        let factor =
+            if request.method == "GET" && request.query.is_empty() { DOWNLOAD_DEADLINE_FACTOR } else { 1 };
+        let options = StoreOptions {
+            deadline: self.options.deadline.map(|deadline| deadline * factor),
+            ..self.options
+        };
+        let result = options.within_deadline(self.retry(operation, &request).boxed()).await;
         result.unwrap_or_else(|| Err(TIMED_OUT.to_owned())).map_err(|reason| self.failure(operation, reason))
     }
 

@@ -9,6 +9,8 @@ pub struct RemoteStorageTuning {
     pub chunk_bytes: usize,
     /// Timeout of one request to remote storage, including its retries.
     pub request_timeout: Duration,
+    /// Timeout of the download for a read, which may share a slow link with many others. A store ends a stalled one sooner.
+    pub download_timeout: Duration,
     /// How long a read waits for a download before it fails with a retriable error. The download continues. The
     /// SDKs abandon a fetch 2 s after its wait time.
     pub read_wait: Duration,
@@ -29,6 +31,7 @@ impl Default for RemoteStorageTuning {
         Self {
             chunk_bytes: remote_log::CHUNK_BYTES,
             request_timeout: Duration::from_secs(60),
+            download_timeout: Duration::from_secs(15 * 60),
             read_wait: Duration::from_millis(1_500),
             poll_wait: Duration::from_millis(500),
             probe_interval: Duration::from_secs(10),

@@ -288,7 +288,7 @@ fn describe_data_loss(response: &pb::RecoverPartitionResponse) -> String {
         ),
         "entries" => format!("any records in {} or more", pluralize(response.missing_entries, "write")),
         _ if response.end_offset == 0 && response.entries_behind == 0 => {
-            "all records, because the remaining replica is empty; if a volume is only missing, put it back first".to_owned()
+            "any records that it had, because the remaining replica shows none; if a volume is only missing, put it back first".to_owned()
         }
         _ if response.given_up.is_empty() => {
             "nothing, unless the returned volume is an outdated copy".to_owned()

@@ -48,6 +48,7 @@ impl RemoteStoragePlan {
         RemoteStorageTuning {
             chunk_bytes: usize::try_from(self.chunk_bytes).unwrap_or(usize::MAX),
             request_timeout: Duration::from_millis(REQUEST_TIMEOUT_MS),
+            download_timeout: Duration::from_millis(REQUEST_TIMEOUT_MS),
             probe_interval: Duration::from_millis(REQUEST_TIMEOUT_MS),
             cleanup_interval: self.cleanup_interval,
             upload_grace_period: Duration::from_millis(REQUEST_TIMEOUT_MS),

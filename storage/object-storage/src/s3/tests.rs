@@ -254,6 +254,17 @@ async fn deadline_ends_the_retries() {
         .unwrap();
 }
 
+#[tokio::test]
+async fn download_may_outlast_the_deadline_of_other_requests() {
+    let deadline = Duration::from_secs(1);
+    let (url, _) = crate::mock_http_server::serve(move |_| {
+        std::thread::sleep(deadline * 3 / 2);
+        (200, "records".to_owned())
+    });
+    let bucket = open_with(&url, StoreOptions { deadline: Some(deadline), ..StoreOptions::BROKER });
+    assert_eq!(bucket.get("chunk".to_owned()).await.unwrap(), "records");
+}
+
 /// The object is larger than the socket buffers, so the upload is blocked when it is dropped.
 #[cfg(target_os = "linux")]
 #[tokio::test]

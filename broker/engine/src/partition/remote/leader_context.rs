@@ -11,6 +11,7 @@ use tokio::time::Instant;
 use wire::api_error::ApiError;
 
 use super::connection::{RemoteAccess, RemoteStorage};
+use super::put_concurrency::PutConcurrency;
 use super::quarantine::RemoteSegmentId;
 use crate::partition::replica::Replica;
 use crate::queue::Backoff;
@@ -34,6 +35,7 @@ pub(super) struct BrokerWriteLimits {
     pub segments: Semaphore,
     /// A permit is held from before a chunk is read until it is stored, which bounds memory.
     pub chunks: Arc<Semaphore>,
+    pub puts: PutConcurrency,
     pub cleanup_requests: Semaphore,
     pub verifications: Semaphore,
     pub max_bytes_per_second: Option<u64>,
@@ -50,6 +52,7 @@ impl BrokerWriteLimits {
         Self {
             segments: Semaphore::new(MAX_CONCURRENT_SEGMENTS),
             chunks: Arc::new(Semaphore::new(disk::saturating_usize(chunks))),
+            puts: PutConcurrency::new(),
             cleanup_requests: Semaphore::new(MAX_CONCURRENT_CLEANUP_REQUESTS),
             verifications: Semaphore::new(MAX_CONCURRENT_VERIFICATIONS),
             max_bytes_per_second,

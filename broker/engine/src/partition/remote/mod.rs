@@ -10,6 +10,7 @@ pub(crate) mod leader_tasks;
 mod ownership;
 mod process_marker;
 pub(crate) mod purged_topics;
+mod put_concurrency;
 pub(crate) mod quarantine;
 pub(crate) mod read_failure;
 pub(crate) mod read_retry;

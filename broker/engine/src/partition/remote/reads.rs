@@ -46,7 +46,7 @@ impl RemoteStorage {
     fn partition_access(self: &Arc<Self>, id: TopicIdPartition) -> Result<RemotePartition, ApiError> {
         let remote = self.clone();
         let RemoteAccess { store, cluster, keys } = remote.for_reading()?;
-        let timeout = remote.env.remote_tuning.request_timeout;
+        let timeout = remote.env.remote_tuning.download_timeout;
         let observer = Arc::new(move |result: Result<u64, &RemoteReadError>| match result {
             Ok(bytes) => remote.record_read(bytes),
             Err(error) => remote.record_error(error),

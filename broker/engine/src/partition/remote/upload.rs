@@ -223,8 +223,13 @@ impl<'a> SegmentUpload<'a> {
         loop {
             let limit = leader.limits.max_bytes_per_second;
             leader.remote.env.disk_scheduler.wait_for_limit(DiskWork::Upload, bytes, limit).await;
-            let put = self.access.store.put(object.name.clone(), object.content.clone());
-            let Err(error) = leader.remote.request(put).await else { break };
+            let put = async {
+                leader
+                    .remote
+                    .request(self.access.store.put(object.name.clone(), object.content.clone()))
+                    .await
+            };
+            let Err(error) = leader.limits.puts.run(leader.request_timeout(), put).await else { break };
             failures += 1;
             if failures == MAX_PUT_ATTEMPTS {
                 return Err(error);

@@ -55,6 +55,7 @@ impl UploadTestCluster {
         let tuning = RemoteStorageTuning {
             chunk_bytes: 1,
             request_timeout,
+            download_timeout: request_timeout,
             cleanup_interval,
             upload_check_interval,
             probe_interval: Duration::from_secs(1),
