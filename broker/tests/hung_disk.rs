@@ -180,7 +180,13 @@ async fn slow_controller_is_demoted_but_keeps_serving() {
         () = Box::pin(checks) => {}
     }
     *locked(&devices[index].latency) = Duration::ZERO;
-    wait_until_healthy(slow).await;
+    // The topic with one replica keeps its warning.
+    let is_recovered = |body: &serde_json::Value| {
+        body["conditions"]
+            .as_array()
+            .is_some_and(|all| all.iter().all(|found| found["kind"] == "zone-dependency"))
+    };
+    wait_for(slow, "/api/v1/cluster/health", is_recovered).await;
     wait_for(other, "/api/v1/cluster", |body| body["brokers"][index]["leaders"].as_u64() > Some(1)).await;
 }
 

@@ -7,6 +7,9 @@ use diagnostics::{Code, HealthCondition};
 use engine::metadata::image::{MetadataImage, Partition, Replica, Topic};
 use wire::ids::{BrokerId, RaftGroupId};
 
+/// The only reason for not being ready with which a broker still takes part in its groups. Released brokers send this text.
+pub(super) const DRAINING_REASON: &str = "the broker is draining";
+
 /// What an operator intends to do with a broker.
 #[derive(Debug, Clone, Copy)]
 pub struct PlannedStop {

@@ -342,14 +342,14 @@ impl Api {
         let successor = self.routing.wait_for_image(deadline, |image| {
             let (_, partition) = image.group(group)?;
             partition
-                .leader
+                .leader_broker()
                 .filter(|_| u64::from(partition.leader_epoch.0) >= term)
                 .zip(Some(partition.leader_epoch))
         });
         match successor.await {
-            Some((leader, epoch)) if leader == to.id => Ok(PartitionLeader { broker: to.broker, epoch }),
+            Some((leader, epoch)) if leader == to.broker => Ok(PartitionLeader { broker: to.broker, epoch }),
             Some((leader, _)) => {
-                Err(transfer_error(topic, partition, &RaftGroupError::TransferOvertaken { group, leader }))
+                Err(transfer_error(topic, partition, &RaftGroupError::TransferOvertaken { leader }))
             }
             None => {
                 let message = format!(

@@ -12,7 +12,7 @@ use wire::api_error::ApiError;
 use wire::ids::{BrokerId, RaftGroupId};
 
 use super::broker_status::BrokerStatusOutcome;
-use super::planned_stop::{PlannedStop, StopObstacle};
+use super::planned_stop::{DRAINING_REASON, PlannedStop, StopObstacle};
 use super::status::{ClusterAssessment, partition_health, redact_conditions};
 use crate::routing::describe_brokers::unknown_broker;
 use crate::routing::usable_leaders::UnusableBrokers;
@@ -111,8 +111,8 @@ fn is_reported_running(
     !is_isr_outdated
         && match statuses.get(&broker) {
             Some(BrokerStatusOutcome::Reported(report)) => {
-                let is_ready = report.not_ready_reason.is_none()
-                    || image.broker(broker).is_some_and(|entry| entry.draining);
+                let is_ready =
+                    report.not_ready_reason.as_deref().is_none_or(|reason| reason == DRAINING_REASON);
                 is_ready && report.write_rejection.is_none() && !report.stopped.contains(&group)
             }
             Some(BrokerStatusOutcome::Unsupported) => true,

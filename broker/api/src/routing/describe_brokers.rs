@@ -80,7 +80,8 @@ impl RoutingLayer {
 
     /// Like [`RoutingLayer::all_brokers`], for clients, which forget fenced brokers.
     pub(crate) fn brokers_for_clients(&self, image: &MetadataImage) -> Vec<BrokerDescription> {
-        let (counts, unusable) = (BrokerReplicaCounts::from_image(image), self.unusable_brokers(image));
+        let (counts, unusable) =
+            (BrokerReplicaCounts::from_image(image), self.listed_unusable_brokers(image));
         let describe = |entry: &BrokerEntry| BrokerDescription {
             state: if unusable.contains(entry.id) { BrokerState::Fenced } else { entry.state() },
             ..describe_entry(image, &counts, entry)

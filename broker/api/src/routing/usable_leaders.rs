@@ -35,4 +35,15 @@ impl RoutingLayer {
         });
         UnusableBrokers(unusable.map(|broker| broker.id).collect())
     }
+
+    /// Like [`RoutingLayer::unusable_brokers`], for listings and metrics. A broker that has withdrawn relies on fencing
+    /// alone: its own links say nothing about the cluster, and it still returns the records of its partitions.
+    pub(crate) fn listed_unusable_brokers(&self, image: &MetadataImage) -> UnusableBrokers {
+        if self.access.withdrawal().is_none() {
+            return self.unusable_brokers(image);
+        }
+        UnusableBrokers(
+            image.brokers.values().filter(|broker| broker.fenced).map(|broker| broker.id).collect(),
+        )
+    }
 }

@@ -221,7 +221,7 @@ impl TopicLayer {
         image: &MetadataImage,
         names: &[String],
     ) -> Vec<DescribeTopicResult> {
-        let unusable = self.routing.unusable_brokers(image);
+        let unusable = self.routing.listed_unusable_brokers(image);
         if names.is_empty() {
             // Internal topics are returned only when they are requested by name.
             let all = image.live_topics().filter(|topic| !topic_name::is_internal(&topic.name));

@@ -77,9 +77,10 @@ impl PendingElection {
 enum ElectionStart {
     /// A new group has no leader to disrupt.
     WithoutPreVote,
-    /// The pre-vote does not wait for the lease of the lost leader.
-    DuringLease,
-    AfterLease,
+    /// See [`elect_after_pre_vote`].
+    PreVoteIgnoringLease,
+    /// openraft's own pre-vote.
+    PreVoteAfterLease,
 }
 
 impl ElectionStart {
@@ -88,8 +89,8 @@ impl ElectionStart {
     fn select(term: u64, has_lost_leader: bool, is_impaired: bool) -> Self {
         match (is_impaired, term, has_lost_leader) {
             (false, 0, _) => Self::WithoutPreVote,
-            (false, _, true) => Self::DuringLease,
-            _ => Self::AfterLease,
+            (false, _, true) => Self::PreVoteIgnoringLease,
+            _ => Self::PreVoteAfterLease,
         }
     }
 }
@@ -251,7 +252,7 @@ impl ElectionScheduler {
         else {
             return;
         };
-        // With more voters, one rejection is not decisive, and a new attempt would abort the current one.
+        // With more voters, one rejection is not decisive, and a new attempt could abort an election.
         if self.candidates(&summary, old_leader).len() > 2 {
             return;
         }
@@ -417,12 +418,12 @@ impl ElectionScheduler {
             due.into_iter().filter_map(|group| Some((group, self.try_start_election(group, now)?))).collect();
         let links = &self.links;
         run_in_batches(elections, |(group, (running, start))| async move {
-            if start == ElectionStart::DuringLease {
+            if start == ElectionStart::PreVoteIgnoringLease {
                 let shared = links.clone();
                 let election = async move { elect_after_pre_vote(&shared, group, &running).await };
                 links.tasks.spawn_until_stopped("pre-vote", election);
             } else {
-                running.elect(start == ElectionStart::AfterLease).await;
+                running.elect(start == ElectionStart::PreVoteAfterLease).await;
             }
         })
         .await;
@@ -460,8 +461,8 @@ impl ElectionScheduler {
             election.due = now + Duration::from_millis(RETRY_BACKOFF_MS + jitter);
             return None;
         }
-        let start =
-            ElectionStart::select(summary.term, summary.leader.is_some(), self.links.is_locally_impaired());
+        let has_lost_leader = summary.leader.is_some() || election.old_leader.is_some();
+        let start = ElectionStart::select(summary.term, has_lost_leader, self.links.is_locally_impaired());
         election.due = now
             + Duration::from_millis(
                 (RETRY_BACKOFF_MS << election.attempts.min(4)) + duration_ms + rank_delay_ms + jitter,
@@ -508,8 +509,8 @@ mod tests {
     #[test]
     fn impaired_broker_waits_for_the_lease_and_never_skips_the_pre_vote() {
         for term in [0, 1] {
-            assert_eq!(ElectionStart::select(term, term > 0, true), ElectionStart::AfterLease);
-            assert_ne!(ElectionStart::select(term, term > 0, false), ElectionStart::AfterLease);
+            assert_eq!(ElectionStart::select(term, term > 0, true), ElectionStart::PreVoteAfterLease);
+            assert_ne!(ElectionStart::select(term, term > 0, false), ElectionStart::PreVoteAfterLease);
         }
     }
 

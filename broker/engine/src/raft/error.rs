@@ -1,6 +1,6 @@
 //! Error types for peer RPCs and Raft group operations.
 
-use wire::ids::{RaftGroupId, ReplicaId};
+use wire::ids::{BrokerId, RaftGroupId, ReplicaId};
 
 /// Why an RPC to a peer failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -57,12 +57,10 @@ pub enum RaftGroupError {
         reason: String,
     },
     /// Another replica than the target of a leadership transfer has become the leader.
-    #[error("replica {leader} has become the leader of raft group {group} instead")]
+    #[error("broker {leader} has become the leader instead")]
     TransferOvertaken {
-        /// The affected group.
-        group: RaftGroupId,
-        /// The new leader.
-        leader: ReplicaId,
+        /// The broker of the new leader.
+        leader: BrokerId,
     },
     /// The operation timed out. It may still complete.
     #[error("operation on raft group {0} timed out")]

@@ -376,16 +376,16 @@ impl RaftGroups {
         }
         let successor = || {
             let summary = running.summary();
-            summary.leader.filter(|_| summary.term > status.term).map(|(leader, _)| leader)
+            summary.leader.filter(|_| summary.term > status.term)
         };
         wait_for(&running, expires_at.saturating_duration_since(Instant::now()), || successor().is_some())
             .await;
         match successor() {
-            Some(leader) if leader == to => {
+            Some((leader, _)) if leader == to => {
                 probe.emit(|replica| InternalBrokerEvent::TransferDone { replica, to: to.0 });
                 Ok(())
             }
-            Some(leader) => Err(RaftGroupError::TransferOvertaken { group, leader }),
+            Some((_, leader)) => Err(RaftGroupError::TransferOvertaken { leader }),
             None => Err(RaftGroupError::Timeout(group)),
         }
     }

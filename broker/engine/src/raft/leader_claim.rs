@@ -20,8 +20,12 @@ pub(crate) struct LeaderClaim {
 impl LeaderClaim {
     /// Returns true if `confirmed` includes a majority of every voter set.
     pub(crate) fn is_confirmed_by(&self, confirmed: &BTreeSet<u64>) -> bool {
-        self.voters.iter().all(|voters| voters.intersection(confirmed).count() > voters.len() / 2)
+        is_quorum(&self.voters, confirmed)
     }
+}
+
+pub(super) fn is_quorum(voter_sets: &[BTreeSet<u64>], replicas: &BTreeSet<u64>) -> bool {
+    voter_sets.iter().all(|voters| voters.intersection(replicas).count() > voters.len() / 2)
 }
 
 #[cfg(test)]

@@ -3,13 +3,16 @@
 //! openraft refuses a pre-vote while the follower's lease lasts, which is far longer than failure detection takes. Without
 //! one, a follower that merely cannot reach its leader would raise its term, and depose that leader once the link works.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use raft_store::{LeaderId, Vote};
 use wire::ids::BrokerId;
 
+use super::leader_claim::is_quorum;
 use super::peer::peer_registry::{ElectionTrigger, PeerTransportState};
 use super::running_group::RunningGroup;
 use super::transport::connection::TrafficClass;
@@ -19,7 +22,7 @@ use super::transport::raft_message_codec::{VoteRequestBody, VoteResponseBody};
 /// A voter that does not support this feature level rejects every pre-vote during its lease, even if it knows that the
 /// leader is gone.
 const LEASE_OVERRIDE_LEVEL: u32 = 17;
-const BASE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(1);
+const BASE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Starts an election if a majority of the voters would vote for the local replica.
 pub(super) async fn elect_after_pre_vote(
@@ -35,13 +38,15 @@ pub(super) async fn elect_after_pre_vote(
         leadership_transfer: false,
     };
     let others = summary.voters().filter(|(replica, _)| *replica != summary.replica_id);
-    let mut responses: FuturesUnordered<_> = others
-        .map(|(replica, broker)| request_pre_vote(links, group, (replica.0, broker), &request))
-        .collect();
-    let mut missing = summary.voters().count() / 2;
-    while missing > 0 {
-        let Some(is_granted) = responses.next().await else { return };
-        missing -= usize::from(is_granted);
+    let mut responses = FuturesUnordered::new();
+    for (replica, broker) in others {
+        let response = request_pre_vote(links, group, (replica.0, broker), &request);
+        responses.push(async move { response.await.then_some(replica.0) });
+    }
+    let (voter_sets, mut granted) = (running.voter_sets(), BTreeSet::from([summary.replica_id.0]));
+    while !is_quorum(&voter_sets, &granted) {
+        let Some(voter) = responses.next().await else { return };
+        granted.extend(voter);
     }
     if running.summary().term == summary.term {
         running.elect(false).await;

@@ -333,7 +333,7 @@ impl RunningGroup {
             && body.leadership_transfer
             && body.vote.leader_id.term > response.vote.leader_id.term
             && body.last_log_id >= response.last_log_id
-            && self.with_metrics(|metrics| metrics.state.is_follower());
+            && self.with_metrics(|metrics| !metrics.state.is_leader());
         let granted = response.vote_granted || overrides_lease;
         Ok(VoteResponseBody { vote: response.vote, last_log_id: response.last_log_id, granted })
     }
@@ -482,6 +482,11 @@ impl RunningGroup {
         // Mark the current value as seen. The caller reads it after this call.
         drop(metrics.borrow_and_update());
         async move { metrics.changed().await.is_ok() }
+    }
+
+    /// Returns the voters. During a membership change there are several sets, and each needs a majority.
+    pub(crate) fn voter_sets(&self) -> Vec<std::collections::BTreeSet<u64>> {
+        self.with_metrics(|metrics| metrics.membership_config.membership().get_joint_config().clone())
     }
 
     /// Returns this replica's leadership claim, or `None` if it is not the leader.

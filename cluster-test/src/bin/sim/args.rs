@@ -75,7 +75,8 @@ pub(crate) struct Args {
     #[arg(long, conflicts_with_all = ["with", "workloads", "queues", "tiered", "mirror", "liveness", "history"])]
     pub(crate) links: bool,
     /// Runs a scripted fault of zones or links, whose details and cluster size the seed selects.
-    #[arg(long, conflicts_with_all = ["with", "workloads", "queues", "tiered", "mirror", "liveness", "history", "links"])]
+    #[arg(long, value_name = "NAME", value_parser = parse_scenario)]
+    #[arg(conflicts_with_all = ["with", "workloads", "queues", "tiered", "mirror", "liveness", "history", "links"])]
     pub(crate) scenario: Option<Scenario>,
     /// Runs one seed in this process and prints its report; used for child processes.
     #[arg(long, value_name = "SEED", hide = true, value_parser = parse_seed)]
@@ -194,6 +195,13 @@ fn parse_lasting_fault(text: &str) -> Result<LastingFault, String> {
     let found = LastingFault::ALL.into_iter().find(|fault| fault.name() == text);
     found.ok_or_else(|| {
         format!("unknown fault; valid faults are {}", LastingFault::ALL.map(LastingFault::name).join(","))
+    })
+}
+
+fn parse_scenario(text: &str) -> Result<Scenario, String> {
+    let found = Scenario::ALL.into_iter().find(|scenario| scenario.name() == text);
+    found.ok_or_else(|| {
+        format!("unknown scenario; valid scenarios are {}", Scenario::ALL.map(Scenario::name).join(","))
     })
 }
 

@@ -43,8 +43,8 @@ pub(crate) fn print_findings(args: &Args, report: &SeedReport) {
     if args.links {
         extra_args.push_str(" --links");
     }
-    if let Some(scenario) = args.scenario.as_ref().and_then(clap::ValueEnum::to_possible_value) {
-        extra_args.push_str(&format!(" --scenario {}", scenario.get_name()));
+    if let Some(scenario) = args.scenario {
+        extra_args.push_str(&format!(" --scenario {}", scenario.name()));
     }
     if args.history {
         extra_args.push_str(" --history");

@@ -7,10 +7,10 @@ use futures::future::try_join_all;
 use tokio::time::{Instant, sleep};
 use wire::pb;
 
-use super::{TOPIC, assign_roles, create_topic, set_firewall, wait_for_preferred_leaders};
+use super::steps::{TOPIC, assign_roles, create_topic, set_firewall, wait_for_preferred_leaders};
 use crate::sim::firewall::FirewallAction;
 use crate::sim::history::cluster::HistoryCluster;
-use crate::sim::http_client::{check_ready, has_withdrawn};
+use crate::sim::http_client::{call_http, check_ready, has_withdrawn};
 use crate::sim::random::pick;
 use crate::sim::sticky_kafka_client::StickyKafkaClient;
 use crate::sim::world::CrashKind;
@@ -56,6 +56,16 @@ pub(super) fn repair_link(cluster: &mut HistoryCluster) -> Result<()> {
     let action = pick(&cluster.random, &ACTIONS);
     links.iter().for_each(|(from, to)| set_firewall(&cluster.world, *from, *to, Some(action)));
     cluster.run_for_ms(8_000..15_000)?;
+    cluster.run_client(async |_, _| {
+        for broker in 1..=3 {
+            let metrics = call_http(broker, "GET /metrics", "").await?;
+            ensure!(
+                metrics.contains("\naltair_partitions_leaderless 0\n"),
+                "broker {broker} reports an offline partition"
+            );
+        }
+        Ok(())
+    })?;
     links.iter().for_each(|(from, to)| set_firewall(&cluster.world, *from, *to, None));
     cluster.wait_until_healthy()?;
     let after = cluster.run_client(async |client, _| wait_for_preferred_leaders(client).await)?;

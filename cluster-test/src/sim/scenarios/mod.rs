@@ -6,28 +6,23 @@
 mod broken_links;
 mod offline_partitions;
 mod slow_link;
+mod steps;
 mod zones;
 
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, ensure};
-use client::NewTopic;
+use anyhow::{Context as _, Result};
 use engine::runtime::Random;
-use wire::pb;
 
 use super::broker_logs_to_trace;
-use super::firewall::FirewallAction;
 use super::history::cluster::HistoryCluster;
-use super::optional_workloads::workload_client::{WorkloadClient, retry};
 use super::plan::SimPlan;
 use super::run_one_seed::{SeedReportWithTrace, complete_report};
 use super::run_types::{SeedReport, SimConfig};
 use super::world::World;
 
-const TOPIC: &str = "orders";
-
 /// A fault, and what the cluster must do about it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Scenario {
     /// With 4, 5, 7 or 9 brokers in three zones, every partition stays writable when any zone is lost.
     ZoneLoss,
@@ -41,6 +36,31 @@ pub enum Scenario {
     LostMajority,
     /// Every report shows the partition of a withdrawn leader as offline.
     WithdrawnLeader,
+}
+
+impl Scenario {
+    /// All scenarios.
+    pub const ALL: [Self; 6] = [
+        Self::ZoneLoss,
+        Self::SlowLink,
+        Self::StaleAddress,
+        Self::RepairedLink,
+        Self::LostMajority,
+        Self::WithdrawnLeader,
+    ];
+
+    /// Returns the name used on the command line.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::ZoneLoss => "zone-loss",
+            Self::SlowLink => "slow-link",
+            Self::StaleAddress => "stale-address",
+            Self::RepairedLink => "repaired-link",
+            Self::LostMajority => "lost-majority",
+            Self::WithdrawnLeader => "withdrawn-leader",
+        }
+    }
 }
 
 /// Runs one seed of a scenario.
@@ -81,46 +101,4 @@ pub fn run_scenario_seed(scenario: Scenario, seed: u64, config: &SimConfig) -> R
     report.violations.extend(cluster.world.monitor.violation());
     complete_report(&cluster.world, &mut report)?;
     Ok(SeedReportWithTrace { report, trace: cluster.world.trace, history: Vec::new() })
-}
-
-/// Creates the topic, and returns its partitions once they have their preferred leaders.
-fn create_topic(
-    cluster: &mut HistoryCluster,
-    partitions: u32,
-    replicas: u32,
-) -> Result<Vec<pb::PartitionInfo>> {
-    let topic = NewTopic::new(TOPIC).partitions(partitions).replication_factor(replicas);
-    cluster.run_client(async move |client, _| {
-        client.sdk.admin().create_topic(topic).await?;
-        wait_for_preferred_leaders(client).await
-    })
-}
-
-async fn describe_partitions(client: &WorkloadClient) -> Result<Vec<pb::PartitionInfo>> {
-    let mut metadata = client.sdk.admin().metadata(vec![TOPIC.to_owned()]).await?;
-    Ok(metadata.topics.pop().context("the topic is missing")?.partitions)
-}
-
-async fn wait_for_preferred_leaders(client: &WorkloadClient) -> Result<Vec<pb::PartitionInfo>> {
-    retry(async || {
-        let partitions = describe_partitions(client).await?;
-        let is_balanced = partitions.iter().all(|found| found.leader == Some(found.preferred_leader));
-        ensure!(is_balanced && !partitions.is_empty(), "the partitions are {partitions:?}");
-        Ok(partitions)
-    })
-    .await
-}
-
-/// Returns the controller of three brokers, and the other two in random order.
-fn assign_roles(cluster: &HistoryCluster) -> Result<[u32; 3]> {
-    let controller = cluster.world.monitor.metadata_leader().context("the cluster has no controller")?;
-    let others =
-        cluster.shuffled_brokers().into_iter().map(|machine| machine.id).filter(|id| *id != controller);
-    Vec::from_iter([controller].into_iter().chain(others)).try_into().ok().context("needs three brokers")
-}
-
-/// Blocks or permits the connections that the broker `from` opens to the broker `to`.
-fn set_firewall(world: &World, from: u32, to: u32, action: Option<FirewallAction>) {
-    world.trace.record(format_args!("connections from broker {from} to broker {to}: {action:?}"));
-    world.machine(from).firewall.set_rule(&world.machine(to).name, action);
 }

@@ -2,7 +2,7 @@
 
 use anyhow::{Context as _, Result, ensure};
 
-use super::{TOPIC, assign_roles, create_topic, set_firewall};
+use super::steps::{TOPIC, assign_roles, create_topic, set_firewall};
 use crate::sim::firewall::FirewallAction;
 use crate::sim::history::cluster::HistoryCluster;
 use crate::sim::http_client::call_http;

@@ -8,7 +8,7 @@ use futures::future::try_join_all;
 use tokio::time::{Instant, sleep};
 use wire::pb;
 
-use super::{TOPIC, create_topic};
+use super::steps::{TOPIC, create_topic};
 use crate::sim::history::cluster::HistoryCluster;
 use crate::sim::optional_workloads::workload_client::WorkloadClient;
 use crate::sim::random::pick;

@@ -10,7 +10,7 @@ use tokio::time::timeout;
 use wire::pb;
 use wire::pb::start_job_request::Order;
 
-use super::{TOPIC, create_topic};
+use super::steps::{TOPIC, create_topic};
 use crate::sim::broker_machine::BrokerPhase;
 use crate::sim::history::cluster::HistoryCluster;
 use crate::sim::optional_workloads::workload_client::retry;

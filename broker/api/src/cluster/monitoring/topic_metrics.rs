@@ -14,7 +14,7 @@ impl Api {
     /// replicas.
     pub(crate) fn update_topic_metrics(&self, metrics: &TopicMetrics) {
         let image = self.access.deps().metadata.image();
-        let unusable = self.routing.unusable_brokers(&image);
+        let unusable = self.routing.listed_unusable_brokers(&image);
         let (mut leaderless, mut under_replicated) = (0, 0);
         let mut names = BTreeSet::new();
         for topic in image.live_topics() {

@@ -7,6 +7,7 @@ pub mod broker_load;
 pub mod job_dry_run;
 pub(crate) mod move_planner;
 pub(crate) mod move_planner_driver;
+mod observed_state;
 pub(crate) mod reconcile;
 mod voter_selection;
 
@@ -31,7 +32,8 @@ use super::shared_context::SharedMetadataContext;
 use crate::raft::{DiskStatus, PeerHealth, PeerLiveness, RaftGroupStatus, WithdrawalCause};
 use crate::runtime::TaskSubject;
 use move_planner_driver::BalancerState;
-use reconcile::{ControllerPlan, MetadataMembershipChange, ObservedClusterState, reconcile};
+use observed_state::ObservedClusterState;
+use reconcile::{ControllerPlan, MetadataMembershipChange, reconcile};
 use voter_selection::target_voter_count;
 
 /// Maximum interval between two reconciliations. A change of the image or of a peer's liveness triggers one

@@ -3,9 +3,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use uuid::Uuid;
-use wire::ids::{BrokerId, ReplicaId, TopicId};
+use wire::ids::{BrokerId, ReplicaId};
 
+use super::observed_state::{ObservedClusterState, is_current};
 use super::voter_selection::select_voters;
 use crate::metadata::command::Command;
 use crate::metadata::feature_level;
@@ -23,45 +23,6 @@ const MAX_COMMANDS_PER_ROUND: usize = 200;
 /// A topic deletion time that is further in the future than this comes from a wrong clock. It is corrected,
 /// so that the topic is not retained until then.
 const MAX_CLOCK_SKEW_MS: i64 = 60 * 60 * 1000;
-
-/// The cluster state as observed by the metadata leader.
-#[derive(Debug)]
-pub(crate) struct ObservedClusterState<'a> {
-    pub(crate) image: &'a MetadataImage,
-    /// This broker, which is always considered alive.
-    pub(crate) me: BrokerId,
-    /// Each peer's liveness, and the incarnation in its latest handshake.
-    pub(crate) peers: BTreeMap<BrokerId, (PeerLiveness, Option<Uuid>)>,
-    /// The feature level that each live broker announced in its handshake, including this broker.
-    pub(crate) levels: BTreeMap<BrokerId, u32>,
-    /// Brokers that report low disk space.
-    pub(crate) low_on_disk: BTreeSet<BrokerId>,
-    /// Brokers that report that they currently reject writes.
-    pub(crate) rejecting_writes: BTreeSet<BrokerId>,
-    /// See [`Peers::is_impaired`](crate::raft::Peers::is_impaired).
-    pub(crate) impaired: BTreeSet<BrokerId>,
-    /// Whether this broker has been the leader long enough, and reaches enough voters, for its failure detection to be
-    /// reliable.
-    pub(crate) is_failure_detection_reliable: bool,
-    /// The last index of the metadata log, and the last index that each member is known to have replicated.
-    pub(crate) last_index: u64,
-    pub(crate) matched: BTreeMap<ReplicaId, u64>,
-    /// Whether a membership change is in progress.
-    pub(crate) membership_changing: bool,
-    /// The new voter set, if the group is in joint consensus.
-    pub(crate) joint_voters: Option<BTreeSet<u64>>,
-    /// Brokers that have been dead long enough to be replaced as voters.
-    pub(crate) long_dead: BTreeSet<BrokerId>,
-    /// The target number of voters, if there are enough brokers.
-    pub(crate) target_voters: usize,
-    /// The timestamp for the planned commands, as Unix time in milliseconds.
-    pub(crate) now_ms: i64,
-    /// The time used to decide when deleted topics are purged, or `None` while none may expire.
-    pub(crate) retention_time_ms: Option<i64>,
-    /// Deleted topics that are not purged, even if their retention has expired or their disk space is needed.
-    pub(crate) kept_topics: BTreeSet<TopicId>,
-    pub(crate) delete_retention_ms: i64,
-}
 
 /// A change to the membership of the metadata group.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -296,12 +257,6 @@ fn has_left(view: &ObservedClusterState<'_>, member: MetadataGroupMember) -> boo
     removed && image.broker(member.broker).is_none() && (is_caught_up || !alive)
 }
 
-/// Returns true if the member is its broker's currently registered metadata replica, or if the broker is not
-/// registered.
-pub(super) fn is_current(image: &MetadataImage, member: MetadataGroupMember) -> bool {
-    image.broker(member.broker).is_none_or(|broker| broker.metadata_replica == member.replica)
-}
-
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
@@ -309,7 +264,8 @@ pub(super) mod tests {
     use crate::metadata::job::{JobSpec, StartJob};
     use crate::metadata::state::MetadataState;
     use crate::metadata::state::tests::{MetadataFixture, new_topic, registration};
-    use wire::ids::{LeaderEpoch, RaftGroupId};
+    use uuid::Uuid;
+    use wire::ids::{LeaderEpoch, RaftGroupId, TopicId};
 
     fn member(id: u32) -> MetadataGroupMember {
         MetadataGroupMember { replica: ReplicaId(u64::from(id) * 1000), broker: BrokerId(id) }

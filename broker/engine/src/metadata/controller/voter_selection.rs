@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use mutant::Mutant;
 
-use super::reconcile::{ObservedClusterState, is_current};
+use super::observed_state::{ObservedClusterState, is_current};
 use crate::metadata::image::{MetadataGroupMember, MetadataImage};
 use crate::metadata::placement::zone_spread::{ZoneSpread, zone_of};
 use crate::raft::PeerLiveness;
@@ -54,13 +54,8 @@ impl<'a> VoterSelection<'a> {
     fn new(view: &'a ObservedClusterState<'a>) -> Self {
         let image = view.image;
         let is_ready = |member: &MetadataGroupMember| {
-            // Require a known match index. In a short log, a learner that has replicated nothing would otherwise
-            // seem to be caught up.
-            let matched = view.matched.get(&member.replica);
-            let is_within_lag =
-                matched.is_some_and(|matched| matched.saturating_add(MAX_PROMOTION_LAG) >= view.last_index);
-            let is_eligible = image.broker(member.broker).is_some_and(|broker| broker.is_eligible());
-            is_eligible && is_alive(view, *member) && is_current(image, *member) && is_within_lag
+            image.broker(member.broker).is_some_and(|broker| broker.is_eligible())
+                && is_in_sync(view, *member)
         };
         let ready = image.metadata_learners.iter().copied().filter(is_ready).collect();
         Self { view, voters: image.metadata_voters.clone(), ready }
@@ -111,7 +106,7 @@ impl<'a> VoterSelection<'a> {
     /// Moves one vote to a zone that has at least two fewer, or drops the votes that one zone would always dominate.
     fn spread_over_zones(&mut self) {
         let stays = |voter: &MetadataGroupMember| {
-            is_alive(self.view, *voter) && !self.view.image.is_leaving(voter.broker)
+            is_in_sync(self.view, *voter) && !self.view.image.is_leaving(voter.broker)
         };
         if !self.voters.iter().all(stays) {
             return;
@@ -167,6 +162,14 @@ impl<'a> VoterSelection<'a> {
         let others = self.voters.iter().filter(|voter| **voter != leaving);
         2 * others.clone().filter(|voter| is_alive(self.view, **voter)).count() > others.count()
     }
+}
+
+/// Requires a known match index. In a short log, a member that has replicated nothing would otherwise seem to be caught up.
+fn is_in_sync(view: &ObservedClusterState<'_>, member: MetadataGroupMember) -> bool {
+    let matched = view.matched.get(&member.replica);
+    let is_within_lag =
+        matched.is_some_and(|matched| matched.saturating_add(MAX_PROMOTION_LAG) >= view.last_index);
+    is_alive(view, member) && is_current(view.image, member) && (is_within_lag || member.broker == view.me)
 }
 
 fn is_alive(view: &ObservedClusterState<'_>, member: MetadataGroupMember) -> bool {
@@ -240,6 +243,21 @@ mod tests {
         assert_eq!(settle("abcbac", 3, vec![1, 2, 3, 5, 6], &[2]), [1, 3, 4, 5, 6]);
         assert_eq!(settle("abca", 3, vec![1, 2, 3], &[2]), [1, 3, 4]);
         assert_eq!(settle("abca", 3, vec![1, 3, 4], &[]), [1, 2, 3]);
+    }
+
+    #[test]
+    fn voters_are_not_reduced_to_those_of_lost_disks() {
+        let mut state = MetadataFixture::with_zones("aaabc").state;
+        let member = |(replica, broker)| MetadataGroupMember {
+            replica: wire::ids::ReplicaId(replica),
+            broker: BrokerId(broker),
+        };
+        state.set_membership(
+            [(1000, 1), (2000, 2), (3000, 3), (4, 4), (5, 5)].map(member).to_vec(),
+            Vec::new(),
+        );
+        let view = ObservedClusterState { target_voters: 3, ..healthy_view(state.image()) };
+        assert_eq!(select_voters(&view).len(), 5);
     }
 
     #[test]

@@ -280,6 +280,9 @@ pub(super) async fn transfer_leadership(
     );
     match result {
         Ok(()) => tracing::info!(partition = %replica.name(), broker, "transferred leadership"),
+        Err(crate::raft::RaftGroupError::TransferOvertaken { leader }) => {
+            tracing::info!(partition = %replica.name(), broker = leader.0, "transferred leadership");
+        }
         Err(error) => {
             tracing::warn!(partition = %replica.name(), broker, error = %error, "failed to transfer leadership")
         }

@@ -152,9 +152,10 @@ impl LinkGraph {
         self.responsive.values().filter_map(|broker| broker.report.majority.as_ref())
     }
 
-    /// Returns true if a broker belongs to the majority that some peer has reported.
-    pub(super) fn is_in_reported_majority(&self, broker: BrokerId) -> bool {
+    /// Returns true if some peer's majority does not exclude a broker. Until one is reported, every responsive broker counts.
+    pub(super) fn may_be_serving(&self, broker: BrokerId) -> bool {
         self.reported_majorities().any(|majority| !majority.excluded.contains(&broker))
+            || self.reported_majorities().next().is_none() && self.responsive.contains_key(&broker)
     }
 
     /// Returns true if a peer's majority excludes this broker.

@@ -98,8 +98,7 @@ impl ServiceMonitor {
         let is_confirmed = |peer| detector.has_two_way_link(peer) && peers.service.report(peer).is_some();
         let mut unconfirmed = BTreeSet::new();
         if let Some(graph) = graph {
-            let serving =
-                graph.brokers.iter().filter(|id| is_controller(**id) || graph.is_in_reported_majority(**id));
+            let serving = graph.brokers.iter().filter(|id| is_controller(**id) || graph.may_be_serving(**id));
             unconfirmed.extend(serving.filter(|id| **id != graph.local && !is_confirmed(**id)));
         }
         unconfirmed.iter().for_each(|peer| detector.monitor_closely(*peer));

@@ -275,9 +275,10 @@ async fn transfer_that_another_leader_change_overtakes_does_not_wait_for_its_dea
     let [target, rival] = [0, 1].map(|index| ReplicaId(replica(7, others[index].id)));
     others[0].groups.close(GROUP).await;
     let running = first.groups.running_group(GROUP).unwrap();
-    let transfer = first.groups.transfer_leadership(GROUP, target, Duration::from_secs(60));
+    let transfer = first.groups.transfer_leadership(GROUP, target, Duration::from_secs(3_600));
+    let transfer = tokio::time::timeout(Duration::from_secs(60), transfer);
     let (result, ()) = tokio::join!(biased; transfer, running.start_transfer(rival));
-    assert!(matches!(result, Err(RaftGroupError::TransferOvertaken { .. })), "{result:?}");
+    assert!(matches!(result, Ok(Err(RaftGroupError::TransferOvertaken { .. }))), "{result:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

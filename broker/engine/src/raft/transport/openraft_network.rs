@@ -404,7 +404,7 @@ struct AppendPipeline<'s, S> {
     stall_timer: Option<Pin<Box<tokio::time::Sleep>>>,
     /// The approximate time for which the stream has been waiting for its next response.
     waited: Duration,
-    /// See [`OutboundPeerLink::is_delivering`].
+    /// See [`OutboundPeerLink::check_progress`].
     slow_frames: u64,
 }
 
@@ -513,7 +513,7 @@ where
                     .poll_unpin(cx)
             );
             self.stall_timer = None;
-            if !link.is_delivering(*group, &mut self.slow_frames) {
+            if !link.check_progress(*group, &mut self.slow_frames) {
                 self.waited += STALL_CHECK_INTERVAL;
             }
             if links

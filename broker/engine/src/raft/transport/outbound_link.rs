@@ -195,7 +195,7 @@ impl OutboundPeerLink {
 
     /// Returns true if the link is still delivering the group's appends, or has been busy with a slow frame since the
     /// call that last updated `slow_frames`.
-    pub(crate) fn is_delivering(&self, group: u64, slow_frames: &mut u64) -> bool {
+    pub(crate) fn check_progress(&self, group: u64, slow_frames: &mut u64) -> bool {
         let current = self.slow_frames.control.load(Ordering::Relaxed);
         std::mem::replace(slow_frames, current) != current || self.control.has_unsent_append(group)
     }

@@ -199,7 +199,9 @@ impl OutboundFrameQueue {
         while state.handshake_done
             && let Some(frame) = state.pop(CHUNK_TARGET_BYTES.saturating_sub(chunk.len()), chunk.is_empty())
         {
-            if !state.is_abandoned_rpc(&frame) {
+            if state.is_abandoned_rpc(&frame) {
+                state.pending_calls.remove(&frame.call_id);
+            } else {
                 chunk.push(frame);
             }
         }
@@ -342,6 +344,7 @@ mod tests {
             [1, 2].map(|service| channel.call(frame(FrameKind::Call, service)).unwrap());
         drop(abandoned);
         assert_eq!(take_chunk(&channel), [(FrameKind::Call, 2)]);
+        assert_eq!(locked(&channel.0).pending_calls.len(), 1);
     }
 
     #[test]

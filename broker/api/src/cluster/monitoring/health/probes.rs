@@ -4,6 +4,7 @@ use engine::metadata::image::BrokerState;
 use engine::raft::PeerLiveness;
 
 use crate::Api;
+use crate::cluster::planned_stop::DRAINING_REASON;
 
 impl Api {
     /// Whether clients should be sent here: `Err` says why not.
@@ -58,7 +59,7 @@ impl Api {
             Some(BrokerState::Fenced) => {
                 Err("the broker is fenced: the cluster considers it dead".to_owned())
             }
-            Some(BrokerState::Draining) => Err("the broker is draining".to_owned()),
+            Some(BrokerState::Draining) => self.check_links_confirmed().and(Err(DRAINING_REASON.to_owned())),
             Some(BrokerState::Alive) => self.check_links_confirmed(),
         }
     }
