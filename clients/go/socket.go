@@ -155,7 +155,11 @@ func (s *socket) readEvents() {
 	for {
 		s.readSteps.Add(1)
 		// Canceling this read would drop the connection before the final acknowledgements are sent.
-		_, data, err := s.conn.Read(context.Background())
+		_, message, err := s.conn.Reader(context.Background())
+		var data []byte
+		if err == nil {
+			data, err = io.ReadAll(stepCountingReader{message, &s.readSteps})
+		}
 		s.readSteps.Add(1)
 		if err != nil {
 			s.readErr = newNetworkError(s.broker, err)
@@ -171,6 +175,17 @@ func (s *socket) readEvents() {
 		case <-s.closing.Done():
 		}
 	}
+}
+
+// stepCountingReader counts each part of an event as a completed read, so that a slow link does not look silent.
+type stepCountingReader struct {
+	message   io.Reader
+	readSteps *atomic.Uint64
+}
+
+func (r stepCountingReader) Read(buffer []byte) (int, error) {
+	defer r.readSteps.Add(2)
+	return r.message.Read(buffer)
 }
 
 func (s *socket) sendAcks(commitInterval time.Duration) {
@@ -197,7 +212,7 @@ func (s *socket) sendAck(token string) bool {
 	return s.conn.Write(ctx, websocket.MessageText, frame) == nil
 }
 
-// sendHeartbeats drops the connection if the broker sends neither a pong nor an event within the timeout. A
+// sendHeartbeats drops the connection if the broker sends neither a pong nor any part of an event in time. A
 // missing pong alone proves nothing, because it may be queued behind events that the handler has not taken yet.
 func (s *socket) sendHeartbeats() {
 	for sleep(s.closing, s.timeout/3) == nil {

@@ -2,10 +2,11 @@ import asyncio
 import socket
 import struct
 import threading
+import time
 
 import pytest
 
-from altair_client import AltairError, AsyncClient, Client, MissedRange, Record
+from altair_client import AltairError, AsyncClient, Client, MissedRange, Record, _stream
 
 from harness import TIMEOUT, wait_for
 
@@ -45,6 +46,24 @@ def test_a_subscription_resumes_after_a_disconnect(client, proxy, topic):
     assert proxied.metrics().disconnects >= 1
     threading.Thread(target=subscription.close).start()
     assert list(messages) == []
+
+
+def test_only_silence_ends_a_connection(client, proxy, topic, monkeypatch):
+    def delay(data):
+        time.sleep(len(data) / 200_000)
+        return data
+
+    monkeypatch.setattr(_stream, "ATTEMPT_TIMEOUT", 2)
+    client.produce(topic, "x" * 800_000)
+    proxy.rewrite = delay
+    proxied = Client(proxy.url, timeout=TIMEOUT)
+    with proxied.subscribe(topic, start="earliest") as subscription:
+        received = []
+        threading.Thread(target=lambda: received.extend(subscription), daemon=True).start()
+        assert len(wait_for(lambda: received)[0].text()) == 800_000
+        disconnects = proxied.metrics().disconnects
+        proxy.rewrite = lambda data: b""
+        wait_for(lambda: proxied.metrics().disconnects > disconnects)
 
 
 def test_a_missing_topic_ends_the_subscription(client, topic):

@@ -59,7 +59,7 @@ class SessionCache:
             await anext(self._sessions[loop].guard)
         return self._sessions[loop]
 
-    def create(self) -> aiohttp.ClientSession:
+    def create(self, read_timeout: float | None = None) -> aiohttp.ClientSession:
         """Return a separate session, which the caller must close."""
         return aiohttp.ClientSession(
             connector=aiohttp.TCPConnector(ssl=self._tls or True, limit=_MAX_CONNECTIONS),
@@ -67,7 +67,7 @@ class SessionCache:
             headers={"user-agent": "altair-client-python"},  # Shown as the client ID of a group member.
             middlewares=[_disable_implicit_retry],
             proxy=self._proxy,
-            timeout=aiohttp.ClientTimeout(total=10),
+            timeout=aiohttp.ClientTimeout(total=10, sock_read=read_timeout),
         )
 
     async def close(self) -> None:

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
+from math import inf
 from time import monotonic
 from typing import TypeAlias, TypedDict
 from urllib.parse import urlencode
@@ -140,7 +141,7 @@ class MessageStream:
 
     async def _run(self) -> None:
         deadline, failures = monotonic() + self._pool.timeout, 0
-        async with self._pool.sessions.create() as session:
+        async with self._pool.sessions.create(read_timeout=ATTEMPT_TIMEOUT) as session:
             while not self.is_closed:
                 cursor = self._pool.cursor
                 try:
@@ -177,7 +178,11 @@ class MessageStream:
         url, path = self._pool.url_at(cursor), f"/ws/v1/consume?{urlencode(self._query + resume)}"
         try:
             return await session.ws_connect(
-                url + path, headers=await self._pool.get_auth_headers(), autoping=False, max_msg_size=0
+                url + path,
+                headers=await self._pool.get_auth_headers(),
+                timeout=aiohttp.ClientWSTimeout(ws_receive=ATTEMPT_TIMEOUT, ws_close=ATTEMPT_TIMEOUT),
+                autoping=False,
+                max_msg_size=0,
             )
         except CONNECTION_ERRORS as cause:
             failure = connection_error(url, cause)
@@ -198,7 +203,8 @@ class MessageStream:
         try:
             with suppress(*CONNECTION_ERRORS):
                 while not socket.closed:
-                    frame = await socket.receive(ATTEMPT_TIMEOUT)
+                    # The session's read timeout detects silence. A message may take longer on a slow link.
+                    frame = await socket.receive(inf)
                     if frame.type is aiohttp.WSMsgType.TEXT and not self.is_closed:
                         self._handle_event(json.loads(frame.data))
                         await self._apply_backpressure(len(frame.data))
