@@ -23,10 +23,10 @@ use crate::altair_source::AltairSource;
 use crate::fetch_queue::FetchQueue;
 use crate::progress::ProgressTable;
 use crate::schema_conflicts::SchemaConflicts;
-use crate::source::{FetchPosition, OpenSource, Source, SourceConfig, SourceCredentials, SourceMetadata};
+use crate::source::{
+    FetchPosition, OpenSource, SOURCE_TIMEOUT, Source, SourceConfig, SourceCredentials, SourceMetadata,
+};
 
-/// Timeout for every call to the source.
-pub(crate) const SOURCE_TIMEOUT: Duration = Duration::from_secs(15);
 /// Maximum number of concurrent requests in [`run_all`].
 const MAX_CONCURRENT_REQUESTS: usize = 64;
 /// Interval at which tasks check the state of their mirror and the leadership of this broker.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::context::SOURCE_TIMEOUT;
+use crate::source::SOURCE_TIMEOUT;
 
 /// Size limit of a response. One request per round trip of 100 ms then carries 80 MiB/s.
 const MAX_FETCH_BYTES: u32 = 8 << 20;

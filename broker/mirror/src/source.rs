@@ -11,6 +11,9 @@ use futures::future::BoxFuture;
 use wire::api_error::ApiError;
 use wire::ids::TopicPartition;
 
+/// Timeout for every call to the source.
+pub(crate) const SOURCE_TIMEOUT: Duration = Duration::from_secs(15);
+
 /// The result of a call to a [`Source`].
 pub type SourceResult<'a, T> = BoxFuture<'a, Result<T, ApiError>>;
 

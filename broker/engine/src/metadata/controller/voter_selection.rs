@@ -105,13 +105,17 @@ impl<'a> VoterSelection<'a> {
 
     /// Moves one vote to a zone that has at least two fewer, or drops the votes that one zone would always dominate.
     fn spread_over_zones(&mut self) {
+        let image = self.view.image;
+        // An initial voter has no known zone until it has registered.
         let stays = |voter: &MetadataGroupMember| {
-            is_in_sync(self.view, *voter) && !self.view.image.is_leaving(voter.broker)
+            is_in_sync(self.view, *voter)
+                && image.broker(voter.broker).is_some()
+                && !image.is_leaving(voter.broker)
         };
         if !self.voters.iter().all(stays) {
             return;
         }
-        let (brokers, target) = (ZoneSpread::of_cluster(self.view.image), self.view.target_voters);
+        let (brokers, target) = (ZoneSpread::of_cluster(image), self.view.target_voters);
         if !brokers.can_spread_majority(self.voters.len()) && brokers.can_spread_majority(target) {
             (target..self.voters.len()).for_each(|_| self.remove_least_useful());
             return;
@@ -257,6 +261,16 @@ mod tests {
             Vec::new(),
         );
         let view = ObservedClusterState { target_voters: 3, ..healthy_view(state.image()) };
+        assert_eq!(select_voters(&view).len(), 5);
+    }
+
+    #[test]
+    fn initial_voters_are_not_reduced_before_all_have_registered() {
+        let mut state = MetadataFixture::with_zones("---").state;
+        set_members(&mut state, &[1, 2, 3, 4, 5], &[]);
+        let mut view = ObservedClusterState { target_voters: 3, ..healthy_view(state.image()) };
+        let alive = view.peers[&BrokerId(2)];
+        view.peers.extend([(BrokerId(4), alive), (BrokerId(5), alive)]);
         assert_eq!(select_voters(&view).len(), 5);
     }
 
