@@ -18,6 +18,7 @@ func startSarama(running context.Context, c *client) sendFunc {
 	config := sarama.NewConfig()
 	config.Producer.Return.Successes = true
 	config.Consumer.Return.Errors = true
+	config.Consumer.Offsets.Initial = sarama.OffsetOldest
 	// The default partitioner ignores the partition of a record.
 	config.Producer.Partitioner = sarama.NewManualPartitioner
 	if tls := loadTLS(); tls != nil {
