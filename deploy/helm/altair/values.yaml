@@ -58,6 +58,8 @@ tls:
   # *.<release>-peers.<namespace>.svc, <release>.<namespace>.svc and the external addresses, and must allow both
   # server and client authentication.
   secret: ""
+  # Name of a Secret whose ca.crt replaces that of the brokers' certificate. It can hold several CAs. Requires TLS.
+  caSecret: ""
   # Name of a Secret whose ca.crt is trusted for client certificates, but not for brokers. Requires TLS.
   clientsCaSecret: ""
   certManager:

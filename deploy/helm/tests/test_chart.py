@@ -201,6 +201,7 @@ class Installation(ChartTest):
         for values, message in [
             ("externalAccess.type=ClusterIP", "NodePort"),
             ("tls.clientsCaSecret=apps", "requires TLS"),
+            ("tls.caSecret=both", "requires TLS"),
             ("remoteStorage.url=altair-data", "pattern"),
             ("externalAccess.hosts.1=broker:9092", "pattern"),
             ("externalAccess.enabled=true,tls.certManager.enabled=true", "address of broker 1"),
@@ -232,11 +233,28 @@ class Clients(ChartTest):
         for number in nodes.BROKERS:
             self.assertIn(f"zone-{number}", status)
 
+    def test_brokers_of_the_old_and_the_new_ca_form_one_cluster(self):
+        release = self.install("new-ca", SWITCHES, self.TOPIC)
+        hosts = "*.altair-peers.new-ca.svc,altair.new-ca.svc,192.0.2.11,192.0.2.12,192.0.2.13"
+        run("altair certs create --out new --host", hosts)
+        old_ca = nodes.read_secret(release, "altair-ca")["ca.crt"]
+        Path("both.crt").write_text(old_ca + Path("new/ca.crt").read_text())
+        release.kubectl("create secret generic trusted --from-file=ca.crt=both.crt")
+        release.kubectl("create secret tls new --cert=new/broker.crt --key=new/broker.key")
+        release.upgrade("--reuse-values", "--set=tls.caSecret=trusted")
+        old_pod = nodes.Pod(release, release.get("statefulset/altair")["spec"]["template"], 1)
+        release.upgrade("--reuse-values", "--set=tls.secret=new")
+        self.start_pods(release, [old_pod])
+        self.check_clients(release, "192.0.2.11:30011", "192.0.2.11:30041", secured=True, ca_secret="trusted")
+
     def start(self, namespace, *args):
-        release = self.install(namespace, *args)
+        return self.start_pods(self.install(namespace, *args), [])
+
+    def start_pods(self, release, old_pods):
+        """Starts `old_pods` as the first brokers, the others from the current template, and then the job."""
         release.kubectl("create configmap kube-root-ca.crt --from-file=ca.crt=apiserver.crt")
         spec = release.get("statefulset/altair")["spec"]
-        brokers = [nodes.Pod(release, spec["template"], number) for number in nodes.BROKERS]
+        brokers = old_pods + [nodes.Pod(release, spec["template"], n) for n in nodes.BROKERS[len(old_pods) :]]
         nodes.route_services(release, brokers)
         for pod in brokers:
             self.addCleanup(stop, pod.start())
@@ -249,11 +267,11 @@ class Clients(ChartTest):
         self.assertEqual(job.start().wait(), 0, (job.directory / "log").read_text())
         return release
 
-    def check_clients(self, release, kafka, grpc, secured):
+    def check_clients(self, release, kafka, grpc, secured, ca_secret="altair-ca"):
         """Writes and reads every partition with both clients on both sides. Returns the status."""
         cli, kcat = "altair-cli --timeout 60s", "kcat -m 60"
         if secured:
-            Path("ca.crt").write_text(nodes.read_secret(release, "altair-ca")["ca.crt"])
+            Path("ca.crt").write_text(nodes.read_secret(release, ca_secret)["ca.crt"])
             with self.assertRaisesRegex(AssertionError, "authenticat"):
                 run(*nodes.client_command("outside", f"{cli} --ca ca.crt --addr {grpc} topic list"))
             password = nodes.read_secret(release, "altair-admin")["password"]

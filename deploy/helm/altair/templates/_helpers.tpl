@@ -53,8 +53,8 @@ tls:
   {{- if .Values.tls.clientsCaSecret }}
   clients_ca: /etc/altair/clients-ca.crt
   {{- end }}
-{{- else if .Values.tls.clientsCaSecret }}
-{{- fail "tls.clientsCaSecret requires TLS: set security.enabled, tls.secret or tls.certManager.enabled" }}
+{{- else if or .Values.tls.caSecret .Values.tls.clientsCaSecret }}
+{{- fail "A CA in tls.caSecret or tls.clientsCaSecret requires TLS: set security.enabled, tls.secret or tls.certManager.enabled" }}
 {{- end }}
 {{- if (.Values.encryption).secret }}
 encryption:

@@ -10,12 +10,17 @@
 {{- if and .Values.security.enabled (not .Values.tls.secret) (not (.Values.tls.certManager).enabled) }}true{{ end }}
 {{- end }}
 
-{{- /* The name of the Secret with ca.crt. Empty without TLS. */}}
+{{- /* The name of the Secret with the brokers' certificate, or with the generated CA. Empty without TLS. */}}
 {{- define "altair.tlsSecret" -}}
 {{- if .Values.tls.secret }}{{ .Values.tls.secret }}
 {{- else if (.Values.tls.certManager).enabled }}{{ include "altair.name" . }}-tls
 {{- else if .Values.security.enabled }}{{ include "altair.name" . }}-ca
 {{- end }}
+{{- end }}
+
+{{- /* The name of the Secret whose ca.crt the brokers and their clients trust. Empty without TLS. */}}
+{{- define "altair.caSecret" -}}
+{{- .Values.tls.caSecret | default (include "altair.tlsSecret" .) }}
 {{- end }}
 
 {{- /* The comma-separated hosts of the brokers' certificate. Wildcards keep them independent of `replicas`. */}}

@@ -69,7 +69,7 @@ spec:
           projected:
             sources:
               - configMap: { name: {{ $name }} }
-              {{- with include "altair.tlsSecret" . }}
+              {{- with include "altair.caSecret" . }}
               - secret: { name: {{ quote . }}, items: [{ key: ca.crt, path: ca.crt }] }
               {{- end }}
 {{- end }}

@@ -18,7 +18,7 @@ spec:
       {{- if include "altair.tlsSecret" . }}
       scheme: https
       tlsConfig:
-        ca: { secret: { name: {{ include "altair.tlsSecret" . | quote }}, key: ca.crt } }
+        ca: { secret: { name: {{ include "altair.caSecret" . | quote }}, key: ca.crt } }
         serverName: {{ include "altair.name" . }}.{{ .Release.Namespace }}.svc
       {{- end }}
       {{- with .Values.monitoring.secret }}

@@ -167,8 +167,15 @@ spec:
             defaultMode: 0440
             sources:
               - configMap: { name: {{ include "altair.name" . }} }
-              {{- with include "altair.tlsSecret" . }}
-              - secret: { name: {{ quote . }}{{ if $generatesCa }}, items: [{ key: ca.crt, path: ca.crt }]{{ end }} }
+              {{- if .Values.tls.caSecret }}
+              - secret: { name: {{ quote .Values.tls.caSecret }}, items: [{ key: ca.crt, path: ca.crt }] }
+              {{- if not $generatesCa }}
+              - secret:
+                  name: {{ include "altair.tlsSecret" . | quote }}
+                  items: [{ key: tls.crt, path: tls.crt }, { key: tls.key, path: tls.key }]
+              {{- end }}
+              {{- else if include "altair.tlsSecret" . }}
+              - secret: { name: {{ include "altair.tlsSecret" . | quote }}{{ if $generatesCa }}, items: [{ key: ca.crt, path: ca.crt }]{{ end }} }
               {{- end }}
               {{- with .Values.tls.clientsCaSecret }}
               - secret: { name: {{ quote . }}, items: [{ key: ca.crt, path: clients-ca.crt }] }
