@@ -283,8 +283,13 @@ impl FailureDetector {
     }
 
     /// Records contact from a peer. Returns false if the peer was declared dead or restarted since the
-    /// session began, in which case the caller must close the connection.
-    pub(crate) fn record_contact(&self, broker: BrokerId, session: u64, direction: LinkDirection) -> bool {
+    /// session began, in which case the caller must close the connection. A seed link has no `direction`.
+    pub(crate) fn record_contact(
+        &self,
+        broker: BrokerId,
+        session: u64,
+        direction: Option<LinkDirection>,
+    ) -> bool {
         let mut peers = locked(&self.peers);
         let Some(peer) = peers.get_mut(&broker) else { return false };
         if peer.session != session {
@@ -292,7 +297,7 @@ impl FailureDetector {
         }
         let revived = peer.liveness != PeerLiveness::Alive;
         peer.record_contact(self.dead_timeout);
-        let is_repaired = peer.directions.record_frame(direction);
+        let is_repaired = direction.is_some_and(|direction| peer.directions.record_frame(direction));
         if is_repaired {
             peer.unstable_since = Some(Instant::now());
         }
@@ -411,7 +416,14 @@ impl FailureDetector {
         broken.outbound != broken.inbound
     }
 
-    /// Returns true if the current process of a broker has delivered frames on the connections of both ends.
+    /// Records a heartbeat or its reply on a link that is not a seed link.
+    pub(crate) fn confirm_direction(&self, broker: BrokerId, direction: LinkDirection) {
+        if let Some(peer) = locked(&self.peers).get_mut(&broker) {
+            peer.directions.record_heartbeat(direction);
+        }
+    }
+
+    /// Returns true if the current process of a broker has exchanged heartbeats on the connections of both ends.
     pub(crate) fn has_two_way_link(&self, broker: BrokerId) -> bool {
         locked(&self.peers).get(&broker).is_some_and(|peer| peer.directions.is_two_way())
     }

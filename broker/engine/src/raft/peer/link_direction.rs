@@ -38,7 +38,7 @@ impl BrokenDirections {
 pub(super) struct OneWayLinkDetector {
     /// By [`LinkDirection`].
     silences: [Duration; 2],
-    has_delivered: [bool; 2],
+    has_heartbeat: [bool; 2],
     broken: BrokenDirections,
 }
 
@@ -49,13 +49,16 @@ impl OneWayLinkDetector {
 
     /// Returns true if both directions are known to work, and not merely too new to count as broken.
     pub(super) fn is_two_way(&self) -> bool {
-        self.has_delivered == [true; 2] && !self.broken.any()
+        self.has_heartbeat == [true; 2] && !self.broken.any()
+    }
+
+    pub(super) fn record_heartbeat(&mut self, direction: LinkDirection) {
+        self.has_heartbeat[direction as usize] = true;
     }
 
     /// Returns true if the direction was broken until now.
     pub(super) fn record_frame(&mut self, direction: LinkDirection) -> bool {
         self.silences[direction as usize] = Duration::ZERO;
-        self.has_delivered[direction as usize] = true;
         std::mem::take(match direction {
             LinkDirection::Outbound => &mut self.broken.outbound,
             LinkDirection::Inbound => &mut self.broken.inbound,

@@ -386,7 +386,12 @@ impl SharedPeerContext {
 
     /// Records contact from a peer, like [`FailureDetector::record_contact`]. A broker can have a link to
     /// itself, because one of its seeds may be its own address under another name.
-    pub(crate) fn record_contact(&self, broker: BrokerId, session: u64, direction: LinkDirection) -> bool {
+    pub(crate) fn record_contact(
+        &self,
+        broker: BrokerId,
+        session: u64,
+        direction: Option<LinkDirection>,
+    ) -> bool {
         broker == self.local_id() || self.failure_detector.record_contact(broker, session, direction)
     }
 

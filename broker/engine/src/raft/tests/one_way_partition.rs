@@ -8,13 +8,17 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use uuid::Uuid;
+use wire::ids::BrokerId;
 
 use super::harness::{TestBroker, connect_brokers, create_group, leader, wait_until, write_with_retry};
 use super::wal_fixture::TestWal;
-use crate::raft::RaftTimingProfile;
+use crate::raft::service::report::LINK_REPORTS_LEVEL;
+use crate::raft::{PeerAddressAndDirectoryId, RaftTimingProfile};
 use crate::runtime::{BoxStream, Listener, Net, TcpNet};
 
 /// A network that can drop all incoming data on the connections that a broker has opened so far.
@@ -112,4 +116,33 @@ async fn leader_reconnects_when_it_receives_no_responses() {
     write_with_retry(&all, 7, "after").await;
     wait_until("all replicas have both values", || all.iter().all(|broker| broker.values(7).len() >= 2))
         .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn seed_link_does_not_hide_that_an_advertised_address_is_unreachable() {
+    let (one, two) = (TestBroker::start(1).await, TestBroker::start(2).await);
+    for broker in [&one, &two] {
+        broker.identity.send_modify(|identity| Arc::make_mut(identity).feature_level = LINK_REPORTS_LEVEL);
+    }
+    let entry = |id, addr| {
+        (BrokerId(id), PeerAddressAndDirectoryId { addr, directory_id: Uuid::from_u128(id.into()) })
+    };
+    for (broker, addr) in [(&one, one.addr.clone()), (&two, test_support::free_address().to_string())] {
+        broker.groups.peers().set_feature_level(LINK_REPORTS_LEVEL);
+        broker.groups.peers().set_brokers([entry(1, addr), entry(2, two.addr.clone())].into());
+    }
+    let use_seed_link = async {
+        loop {
+            drop(
+                two.groups.peers().call_addr(&one.addr, u8::MAX, Bytes::new(), Duration::from_secs(1)).await,
+            );
+        }
+    };
+    let is_detected = wait_until("both ends see the broken direction", || {
+        assert!(!one.groups.peers().0.failure_detector.has_two_way_link(BrokerId(2)));
+        [(&one, 2), (&two, 1)]
+            .iter()
+            .all(|(end, peer)| end.groups.peers().0.failure_detector.has_one_way_link(BrokerId(*peer)))
+    });
+    tokio::select! { () = use_seed_link => {} () = is_detected => {} }
 }

@@ -6,7 +6,7 @@
 //! disconnected.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -21,6 +21,7 @@ use super::append_dispatcher::{
 };
 use super::connection::{FrameReader, TrafficClass};
 use super::frame::{Frame, FrameError, FrameKind, PRE_VOTE, RAFT_HEARTBEAT, REPLY};
+use super::outbound_link::SEED_LINK_CALL_ID;
 use super::outbound_link::rejection_frame;
 use super::outbound_queue::{OutboundFrameQueue, PROGRESS_CALL_ID};
 use super::raft_message_codec::{
@@ -67,6 +68,8 @@ pub(crate) struct InboundSession {
     responses: Arc<OutboundFrameQueue>,
     permits: Arc<Semaphore>,
     heartbeat_count: AtomicU32,
+    /// The latest heartbeat had [`SEED_LINK_CALL_ID`].
+    is_seed_link: AtomicBool,
     /// Version of the known incarnations when the peer was last validated.
     validated_version: AtomicU64,
 }
@@ -95,6 +98,7 @@ pub(crate) async fn serve(
         responses,
         permits,
         heartbeat_count: AtomicU32::new(0),
+        is_seed_link: AtomicBool::new(false),
         validated_version: AtomicU64::new(0),
     });
     let (appends, queue) = mpsc::channel(MAX_QUEUED_APPENDS);
@@ -124,7 +128,8 @@ impl InboundSession {
                 Ok(None) => return SessionCloseReason::Closed,
                 Err(error) => return SessionCloseReason::Connection(error.to_string()),
             };
-            if !self.links.record_contact(self.peer.broker_id, self.session_id, LinkDirection::Inbound) {
+            let direction = (!self.is_seed_link.load(Ordering::Relaxed)).then_some(LinkDirection::Inbound);
+            if !self.links.record_contact(self.peer.broker_id, self.session_id, direction) {
                 return SessionCloseReason::Stale;
             }
             if bytes.is_empty() {
@@ -160,7 +165,13 @@ impl InboundSession {
             FrameKind::Heartbeat => {
                 // This broker may have joined a cluster in the meantime.
                 self.links.revalidate_peer(self.peer.broker_id).map_err(SessionCloseReason::PeerRejected)?;
-                let timestamp = frame.group;
+                let (timestamp, is_seed_link) = (frame.group, frame.call_id == SEED_LINK_CALL_ID);
+                self.is_seed_link.store(is_seed_link, Ordering::Relaxed);
+                if !is_seed_link {
+                    self.links
+                        .failure_detector
+                        .confirm_direction(self.peer.broker_id, LinkDirection::Inbound);
+                }
                 self.links.observe_heartbeat(self.peer.broker_id, &frame.into_body());
                 if self.heartbeat_count.fetch_add(1, Ordering::Relaxed).is_multiple_of(HEARTBEATS_PER_REPLY) {
                     self.send_response(Frame::reply(

@@ -41,6 +41,10 @@ const MAX_SILENT_HEARTBEATS: u32 = 20;
 /// A transfer gets at most this many of its timeouts, because the slow frames on its connection may be those of others.
 const MAX_TRANSFER_TIMEOUTS: u32 = 20;
 
+/// The call ID of the heartbeats on a seed link to a member of the cluster. Raft only uses that member's advertised
+/// address, so a seed link says nothing about the directions in which two members can replicate.
+pub(super) const SEED_LINK_CALL_ID: u64 = 1;
+
 /// The destination of a link.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum LinkTarget {
@@ -297,6 +301,11 @@ impl OutboundPeerLink {
         }
     }
 
+    /// See [`SEED_LINK_CALL_ID`].
+    fn is_seed_link_to_member(&self, peers: &SharedPeerContext, broker: BrokerId) -> bool {
+        self.broker().is_none() && peers.directory_of(broker).is_some()
+    }
+
     async fn connect_and_serve(
         &self,
         peers: &Arc<SharedPeerContext>,
@@ -426,7 +435,8 @@ impl OutboundPeerLink {
                 Ok(None) => return LinkCloseReason::Closed,
                 Err(error) => return LinkCloseReason::Connection(error.to_string()),
             };
-            if !peers.record_contact(broker, session, LinkDirection::Outbound) {
+            let direction = (!self.is_seed_link_to_member(peers, broker)).then_some(LinkDirection::Outbound);
+            if !peers.record_contact(broker, session, direction) {
                 return LinkCloseReason::Dead;
             }
             if let Err(reason) = peers.revalidate_if_changed(broker, &validated_version) {
@@ -437,6 +447,9 @@ impl OutboundPeerLink {
             loop {
                 match Frame::decode(&mut bytes) {
                     Ok(Some(frame)) if frame.kind == FrameKind::Heartbeat => {
+                        if self.broker().is_some() {
+                            peers.failure_detector.confirm_direction(broker, LinkDirection::Outbound);
+                        }
                         peers.observe_heartbeat_reply(broker, frame.group);
                         peers.observe_heartbeat(broker, &frame.into_body());
                     }
@@ -479,11 +492,10 @@ impl OutboundPeerLink {
             if self.broker().is_some() {
                 peers.performance.record_sent_heartbeat(broker);
             }
-            drop(self.control.send(Frame::new(
-                FrameKind::Heartbeat,
-                peers.heartbeat_timestamp(),
-                peers.heartbeat_body(broker),
-            )))
+            let call_id = if self.is_seed_link_to_member(peers, broker) { SEED_LINK_CALL_ID } else { 0 };
+            let frame =
+                Frame::new(FrameKind::Heartbeat, peers.heartbeat_timestamp(), peers.heartbeat_body(broker));
+            drop(self.control.send(Frame { call_id, ..frame }))
         };
         if pace.borrow().is_slow {
             send();

@@ -32,7 +32,7 @@ async fn sweeps_until_dead(detector: &FailureDetector, gap: Duration) -> u32 {
 /// Delivers frames in the given directions for ten timeouts, and returns the liveness.
 async fn deliver(detector: &FailureDetector, session: u64, directions: &[LinkDirection]) -> PeerLiveness {
     for _ in 0..70 {
-        assert!(directions.iter().all(|direction| detector.record_contact(PEER, session, *direction)));
+        assert!(directions.iter().all(|direction| detector.record_contact(PEER, session, Some(*direction))));
         tokio::time::advance(INTERVAL).await;
         detector.sweep();
     }
@@ -61,7 +61,7 @@ fn inbound_handshake_alone_does_not_revive_a_peer() {
     detector.on_connection_refused(PEER);
     let session = detector.record_handshake(&hello(1), None).unwrap();
     assert_eq!(detector.liveness(PEER), PeerLiveness::Dead);
-    assert!(detector.record_contact(PEER, session, Inbound));
+    assert!(detector.record_contact(PEER, session, Some(Inbound)));
     assert_eq!(detector.liveness(PEER), PeerLiveness::Alive);
 }
 
@@ -118,7 +118,7 @@ async fn silent_peer_becomes_suspect_and_then_dead() {
         detector.sweep();
     }
     assert_eq!(detector.liveness(PEER), PeerLiveness::Suspect);
-    assert!(detector.record_contact(PEER, session, Inbound));
+    assert!(detector.record_contact(PEER, session, Some(Inbound)));
     assert_eq!(detector.liveness(PEER), PeerLiveness::Alive);
     assert_eq!(sweeps_until_dead(&detector, INTERVAL).await, 7);
 }
@@ -130,7 +130,7 @@ async fn local_stall_does_not_count_as_silence_of_the_peer() {
     tokio::time::advance(10 * TIMEOUT).await;
     detector.sweep();
     assert_eq!(detector.liveness(PEER), PeerLiveness::Alive);
-    assert!(detector.record_contact(PEER, session, Inbound), "the connection stays open");
+    assert!(detector.record_contact(PEER, session, Some(Inbound)), "the connection stays open");
     assert_eq!(sweeps_until_dead(&detector, 10 * TIMEOUT).await, 7, "a real failure is still detected");
 }
 
@@ -144,7 +144,7 @@ async fn false_positive_extends_the_timeout_temporarily() {
     let session = detector.record_handshake(&hello(1), None).unwrap();
     tokio::time::advance(super::EXTENDED_TIMEOUT_PERIOD).await;
     detector.sweep();
-    assert!(detector.record_contact(PEER, session, Inbound));
+    assert!(detector.record_contact(PEER, session, Some(Inbound)));
     assert_eq!(sweeps_until_dead(&detector, INTERVAL).await, 7);
 }
 
@@ -199,12 +199,12 @@ fn dead_peer_is_revived_only_by_a_new_handshake() {
     detector.on_connection_refused(PEER);
     assert_eq!(detector.liveness(PEER), PeerLiveness::Dead);
     assert!(
-        !detector.record_contact(PEER, old, Inbound),
+        !detector.record_contact(PEER, old, Some(Inbound)),
         "bytes from an old session do not count as contact"
     );
     assert_eq!(detector.liveness(PEER), PeerLiveness::Dead);
     let new = detector.record_handshake(&hello(2), None).unwrap();
-    assert!(detector.record_contact(PEER, new, Inbound));
+    assert!(detector.record_contact(PEER, new, Some(Inbound)));
     assert_eq!(detector.health()[&PEER].process_count, 2);
 }
 
@@ -218,12 +218,13 @@ fn broker_id_is_reserved_until_its_holder_is_dead_or_replaced() {
         detector.record_handshake(&hello(2), Some("d:4")).is_err(),
         "the live process is at a different address"
     );
-    assert!(detector.record_contact(PEER, session, Inbound), "the live process is unaffected");
+    assert!(detector.record_contact(PEER, session, Some(Inbound)), "the live process is unaffected");
     assert_eq!((detector.hello(PEER).unwrap().process_id, detector.health()[&PEER].process_count), (1, 1));
 
     let restarted = detector.record_handshake(&hello(2), Some("c:3")).unwrap();
     assert!(
-        !detector.record_contact(PEER, session, Inbound) && detector.record_contact(PEER, restarted, Inbound)
+        !detector.record_contact(PEER, session, Some(Inbound))
+            && detector.record_contact(PEER, restarted, Some(Inbound))
     );
     detector.on_connection_refused(PEER);
     assert!(detector.record_handshake(&hello(3), None).is_ok(), "the ID is free again");
