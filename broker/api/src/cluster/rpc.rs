@@ -28,6 +28,7 @@ const DESCRIBE_PARTITIONS: PeerMethod<pb::DescribePartitionsRequest, pb::Describ
 const TRANSFER_LEADER: PeerMethod<pb::TransferLeaderRequest, pb::TransferLeaderResponse> =
     PeerMethod::control(2);
 const STATUS: PeerMethod<internal::WordRequest, StatusResponse> = PeerMethod::control(4);
+const STATUS_BESIDE_APPENDS: PeerMethod<internal::WordRequest, StatusResponse> = PeerMethod::bulk(4);
 const TRAFFIC: PeerMethod<internal::TrafficRequest, internal::TrafficResponse> = PeerMethod::bulk(8);
 const HEALTH: PeerMethod<internal::HealthRequest, internal::HealthResponse> = PeerMethod::control(9);
 const LOAD: PeerMethod<internal::LoadRequest, internal::LoadResponse> = PeerMethod::bulk(16);
@@ -125,7 +126,17 @@ impl Api {
     ) -> BrokerStatusOutcome {
         let message = internal::WordRequest { version };
         let timeout = deadline.saturating_duration_since(Instant::now()).min(PEER_RPC_TIMEOUT);
-        match self.routing.try_call_peer(broker, STATUS, &message, timeout).await {
+        // On a slow link, the first request can wait for seconds behind an append, and the broker would seem to be down.
+        let second_request = async {
+            tokio::time::sleep(timeout / 3).await;
+            self.routing.try_call_peer(broker, STATUS_BESIDE_APPENDS, &message, timeout).await
+        };
+        let response = tokio::select! {
+            biased;
+            response = self.routing.try_call_peer(broker, STATUS, &message, timeout) => response,
+            response @ Ok(_) = second_request => response,
+        };
+        match response {
             Ok(Ok(status)) => BrokerStatusOutcome::Reported(status_from_proto(status)),
             // Earlier releases reject this RPC, which still shows that the broker is running.
             Ok(Err(_)) | Err(PeerRpcError::Rejected(_)) => BrokerStatusOutcome::Unsupported,

@@ -38,6 +38,10 @@ pub(super) fn catch_up(cluster: &mut HistoryCluster) -> Result<()> {
                 return Ok(());
             }
             ensure!(Instant::now() < deadline, "the follower has {copied} records after {allowed:?}");
+            let status =
+                client.connect_to(leader)?.admin().cluster_status(pb::ClusterStatusRequest {}).await?;
+            let reasons = status.reasons.join("; ");
+            ensure!(!reasons.contains("not responding"), "a slow broker counts as down: {reasons}");
             sleep(POLL_INTERVAL).await;
         }
     });
