@@ -7,6 +7,9 @@ use diagnostics::{Code, HealthCondition};
 use engine::metadata::image::{MetadataImage, Partition, Topic};
 use engine::metadata::placement::zone_spread::ZoneSpread;
 
+/// The operator of a cluster with one zone or none does not expect it to survive that loss, and gets no warning.
+const MIN_ZONES: usize = 2;
+
 /// Why a Raft group depends on one zone.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum ZoneRisk {
@@ -18,10 +21,9 @@ enum ZoneRisk {
     NotSpreadYet,
 }
 
-/// Returns no warning for a cluster with one zone or none, whose operator does not expect it to survive that loss.
 pub(super) fn zone_conditions(image: &MetadataImage) -> Vec<HealthCondition> {
     let brokers = ZoneSpread::of_cluster(image);
-    if brokers.named_zone_count() < 2 {
+    if brokers.named_zone_count() < MIN_ZONES {
         return Vec::new();
     }
     let voters = ZoneSpread::new(image, image.metadata_voters.iter().map(|voter| voter.broker));
@@ -33,8 +35,23 @@ pub(super) fn zone_conditions(image: &MetadataImage) -> Vec<HealthCondition> {
         };
         warning(zone, "the metadata group and all clients", advice)
     });
+    let partitions = partition_conditions(image, |_| true);
+    find_doubtful_rack(image).into_iter().chain(metadata).chain(partitions).collect()
+}
+
+/// A warning names only the first of the affected partitions, so the diagnosis of one topic needs warnings of its own.
+pub(super) fn restrict_to_topic(conditions: &mut Vec<HealthCondition>, image: &MetadataImage, name: &str) {
+    conditions.retain(|condition| !condition.is(Code::ZoneDependency) || condition.topic.is_none());
+    if ZoneSpread::of_cluster(image).named_zone_count() >= MIN_ZONES {
+        conditions.extend(partition_conditions(image, |topic| topic.name == name));
+    }
+}
+
+/// Returns one warning for each cause.
+fn partition_conditions(image: &MetadataImage, is_selected: impl Fn(&Topic) -> bool) -> Vec<HealthCondition> {
+    let brokers = ZoneSpread::of_cluster(image);
     let mut affected: BTreeMap<ZoneRisk, (u64, &str, &Topic, &Partition)> = BTreeMap::new();
-    for topic in image.live_topics() {
+    for topic in image.live_topics().filter(|topic| is_selected(topic)) {
         for partition in &topic.partitions {
             let replicas = ZoneSpread::new(image, partition.replicas.iter().map(|replica| replica.broker));
             let min_in_sync = topic.effective_min_insync_replicas() as usize;
@@ -53,7 +70,24 @@ pub(super) fn zone_conditions(image: &MetadataImage) -> Vec<HealthCondition> {
         };
         warning(zone, &subject, risk.advice()).with_topic(&topic.name, Some(partition.index.0))
     });
-    metadata.into_iter().chain(partitions).collect()
+    partitions.collect()
+}
+
+/// A missing or misspelt rack counts as a further zone, so two replicas of a partition may share a real one.
+fn find_doubtful_rack(image: &MetadataImage) -> Option<HealthCondition> {
+    let mut spellings = BTreeMap::new();
+    let message = image.brokers.values().filter(|broker| !image.is_leaving(broker.id)).find_map(|broker| {
+        let (id, rack) = (broker.id, &broker.rack);
+        let first = *spellings.entry(rack.trim().to_lowercase()).or_insert(rack);
+        if rack.is_empty() {
+            Some(format!("broker {id} has no rack, so replicas may share its zone; set its node.rack"))
+        } else {
+            (first != rack).then(|| {
+                format!("the rack {rack:?} of broker {id} and the rack {first:?} count as two zones; correct node.rack")
+            })
+        }
+    })?;
+    Some(HealthCondition::warning(Code::ZoneDependency, message))
 }
 
 /// Returns the cause and the zone if fewer than a majority of a group, or than `min_in_sync`, would survive.
@@ -132,8 +166,21 @@ mod tests {
 
     #[test]
     fn cluster_that_survives_each_zone_or_has_only_one_gets_no_warning() {
-        for (zones, replicas) in [("abc", 3), ("abca", 3), ("ab-", 3), ("aaa", 3), ("---", 1), ("--a", 1)] {
+        for (zones, replicas) in [("abc", 3), ("abca", 3), ("aaa", 3), ("---", 1), ("--a", 1)] {
             assert_eq!(warnings(zones, 3, replicas, 1), [""; 0], "{zones}");
+        }
+    }
+
+    #[test]
+    fn diagnosis_of_a_topic_gets_a_warning_that_names_it() {
+        let mut cluster = MetadataFixture::with_zones("abc");
+        for (id, name) in [(1, "first"), (2, "second")] {
+            cluster.apply_ok(Command::CreateTopic(new_topic(id, name, 1, 1)));
+        }
+        for name in ["first", "second"] {
+            let mut conditions = zone_conditions(cluster.state.image());
+            restrict_to_topic(&mut conditions, cluster.state.image(), name);
+            assert_eq!(Vec::from_iter(conditions.iter().filter_map(|found| found.topic.as_deref())), [name]);
         }
     }
 
@@ -149,6 +196,8 @@ mod tests {
         );
         for (zones, voters, replicas, min_in_sync, advice) in [
             ("aabc", 3, 3, 1, "the controller corrects this"),
+            ("abc-", 3, 3, 1, "broker 4 has no rack"),
+            ("abcA", 3, 3, 1, "the rack \"A\" of broker 4 and the rack \"a\""),
             ("abc", 1, 3, 1, "; set cluster.metadata_voters to 3"),
             ("aaabc", 5, 3, 1, "add brokers in the other zones, or set cluster.metadata_voters to 3"),
             ("abc", 3, 2, 1, "raise the replication factor to 3"),

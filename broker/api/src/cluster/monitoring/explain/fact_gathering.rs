@@ -23,6 +23,7 @@ use crate::cluster::broker_status::BrokerStatusOutcome;
 use crate::cluster::monitoring::timeseries::{TimeSeriesScope, sum_series};
 use crate::cluster::partition_growth::suspended_topics;
 use crate::cluster::status::ClusterAssessment;
+use crate::cluster::zone_risks::restrict_to_topic;
 use crate::groups::unsubscribed_topics;
 use crate::{
     Api, DescribeGroupsRequest, GroupDescription, ListQueueJobsRequest, QueueDescription, RequestContext,
@@ -51,7 +52,7 @@ impl Api {
         let round_timeout = self.access.deps().groups.peers().forwarding_timeout(ROUND_TIMEOUT);
         let round_deadline = || deadline.min(Instant::now() + round_timeout);
         // Callers with different permissions share these facts.
-        let ClusterAssessment { image, statuses, unusable, is_confirmed, conditions, .. } =
+        let ClusterAssessment { image, statuses, unusable, is_confirmed, mut conditions, .. } =
             Box::pin(self.assess_cluster(deadline, &|_, _| !self.access.is_security_enabled())).await;
         let (groups, queues, rejected_delayed, mirrored_topics, stored_ends) = tokio::join!(
             self.group_facts(&image, subject, round_deadline()),
@@ -61,6 +62,9 @@ impl Api {
             self.stored_end_fact(&image, subject, deadline.min(Instant::now() + LISTING_TIMEOUT))
         );
         let mut requested = subject_partitions(&image, subject);
+        if let Some(partition) = requested.first() {
+            restrict_to_topic(&mut conditions, &image, &partition.topic);
+        }
         requested.extend(partitions_in_transactions(&image, subject, &queues, self.access.now_ms()));
         let lagging =
             groups.values().flat_map(|group| &group.partitions).filter(|(_, progress)| is_lagging(progress));
