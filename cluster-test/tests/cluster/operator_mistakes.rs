@@ -83,7 +83,7 @@ async fn broker_that_the_cluster_needs_must_not_be_stopped_or_erased() -> Result
     std::fs::rename(dir.join("data"), dir.join("volume"))?;
     cluster.restart(3).await?;
     expect(&cluster, "cluster scrub", 6, "has not rebuilt 1 of its replicas").await?;
-    expect(&cluster, "partition recover --all --unsafe --dry-run", 0, "all records").await?;
+    expect(&cluster, "partition recover --all --unsafe --dry-run", 0, "any records that it had").await?;
 
     // The returning volume has the only copy of that partition.
     cluster.brokers.stop(3, TIMEOUT).await?;
