@@ -292,7 +292,7 @@ scenario_only_replica_lost_twice() {
     rm -r "$(data 3)"
     start 3
     await_join 3
-    eventually prints 'all records' cli partition recover logs/0 --unsafe
+    eventually prints 'any records that it had' cli partition recover logs/0 --unsafe
     topic=logs produce "${round}000" "${round}199"
     topic=logs expect_from "$position" "${round}000" "${round}199"
     await_health

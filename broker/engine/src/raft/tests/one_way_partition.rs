@@ -133,6 +133,7 @@ async fn seed_link_does_not_hide_that_an_advertised_address_is_unreachable() {
     }
     let use_seed_link = async {
         loop {
+            two.groups.peers().monitor_closely(BrokerId(1));
             drop(
                 two.groups.peers().call_addr(&one.addr, u8::MAX, Bytes::new(), Duration::from_secs(1)).await,
             );
