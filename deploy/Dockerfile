@@ -1,7 +1,7 @@
 # Builds Altair from source. Needs access to a container registry for the Rust base image:
 #   docker build -f deploy/Dockerfile --build-arg SOURCE_COMMIT=$(git rev-parse --short=8 HEAD) -t altair:dev .
 # Without a registry, `just image` builds the same image from a locally compiled binary.
-FROM rust:1.95-bookworm AS build
+FROM rust:1.100-bookworm AS build
 WORKDIR /src
 COPY . .
 # For `altair --version`, because the build context has no .git directory.

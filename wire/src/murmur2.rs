@@ -16,15 +16,12 @@ pub fn murmur2(data: &[u8]) -> i32 {
     // Keys are shorter than 4 GiB. As in other implementations, the length is mixed in modulo 2³².
     let length = u32::try_from(data.len() & 0xffff_ffff).unwrap_or(u32::MAX);
     let mut hash = SEED ^ length;
-    let mut words = data.chunks_exact(4);
-    for word in &mut words {
-        let mut bytes = [0; 4];
-        bytes.copy_from_slice(word);
-        let mut k = u32::from_le_bytes(bytes).wrapping_mul(MULTIPLIER);
+    let (words, tail) = data.as_chunks();
+    for word in words {
+        let mut k = u32::from_le_bytes(*word).wrapping_mul(MULTIPLIER);
         k ^= k >> SHIFT;
         hash = hash.wrapping_mul(MULTIPLIER) ^ k.wrapping_mul(MULTIPLIER);
     }
-    let tail = words.remainder();
     if !tail.is_empty() {
         let mut bytes = [0; 4];
         bytes[..tail.len()].copy_from_slice(tail);

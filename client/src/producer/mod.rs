@@ -268,7 +268,7 @@ impl ProducerInner {
             let queue = accumulator.select_queue(&record.topic, |limits| {
                 let (chosen, partitions) =
                     (self.choose_partition(record, limits.partitions()), limits.partitions());
-                out_of_range = Some((chosen, partitions)).filter(|_| chosen >= partitions);
+                out_of_range = (chosen >= partitions).then_some((chosen, partitions));
                 Some(chosen)
             });
             if let Some(queue) = queue {

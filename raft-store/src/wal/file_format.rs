@@ -234,7 +234,7 @@ impl WriteStartFrameBody {
             if body.len() != count.checked_mul(8)? {
                 return None;
             }
-            Some(body.chunks_exact(8).map(|mut group| group.get_u64_le()).collect())
+            Some(body.as_chunks().0.iter().copied().map(u64::from_le_bytes).collect())
         };
         Some(Self { durable_lsn, previous_first_lsn, previous_groups })
     }

@@ -259,7 +259,7 @@ impl QueueLayer {
                 let scheduled = to_scheduled_record(image, partition, record);
                 if is_included(&scheduled.topic) {
                     cached_bytes += DispatcherInputRecord::size(record);
-                    matching.insert(position, Some(scheduled).filter(|_| cached_bytes <= MAX_CACHED_BYTES));
+                    matching.insert(position, (cached_bytes <= MAX_CACHED_BYTES).then_some(scheduled));
                 }
             }
         }

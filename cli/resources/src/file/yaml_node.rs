@@ -119,22 +119,22 @@ impl<'a, I: Iterator<Item = Result<(Event<'a>, usize), LineError>>> TreeBuilder<
             let error = |message: &str| LineError { line, message: message.to_owned() };
             let bytes_before = self.expanded_bytes;
             let (value, anchor, tag) = match event {
-                Event::SequenceEnd | Event::MappingEnd => break,
+                Event::SequenceEnd { .. } | Event::MappingEnd { .. } => break,
                 _ if depth > DEPTH_MAX => return Err(error("the values are nested too deeply")),
-                Event::Scalar(text, style, anchor, tag) => {
+                Event::Scalar { value: text, style, anchor_id: anchor, tag, .. } => {
                     self.expanded_bytes += text.len();
-                    let is_null = style == ScalarStyle::Plain
+                    let is_null = matches!(style, ScalarStyle::Plain { .. })
                         && tag.as_ref().is_none_or(|tag| tag.is_yaml_core_schema_tag("null"))
                         && matches!(&*text, "" | "~" | "null" | "Null" | "NULL");
                     (if is_null { NodeValue::Null } else { NodeValue::Scalar(Rc::from(&*text)) }, anchor, tag)
                 }
-                Event::SequenceStart(_, anchor, tag) => {
+                Event::SequenceStart { anchor_id: anchor, tag, .. } => {
                     (NodeValue::List(self.read_nodes(depth + 1)?.into()), anchor, tag)
                 }
-                Event::MappingStart(_, anchor, tag) => {
+                Event::MappingStart { anchor_id: anchor, tag, .. } => {
                     (build_map(&self.read_nodes(depth + 1)?)?, anchor, tag)
                 }
-                Event::Alias(anchor) => {
+                Event::Alias { anchor_id: anchor, .. } => {
                     let (node, bytes) =
                         self.anchors.get(&anchor).ok_or_else(|| error("an anchor contains its own alias"))?;
                     self.expanded_bytes += bytes;

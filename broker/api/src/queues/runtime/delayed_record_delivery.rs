@@ -290,7 +290,7 @@ impl QueueLayer {
         };
         let target = self.routing.topic(image, topic)?;
         reject_if_read_only(image, target)?;
-        let id = Some(target.id).filter(|_| image.feature_level >= feature_level::DELAYED_TOPIC_IDS);
+        let id = (image.feature_level >= feature_level::DELAYED_TOPIC_IDS).then_some(target.id);
         let record = with_schedule_headers(with_expiry(record, at_ms), topic, id, partition, at_ms);
         self.records.validate_record(target, partition, &record)?;
         Ok((record, true))

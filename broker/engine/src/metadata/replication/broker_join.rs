@@ -103,7 +103,7 @@ async fn join_local(core: &SharedMetadataContext, broker: BrokerRegistration) ->
             );
             MetaResponse::Rejected { retriable, reason: rejection.to_string() }
         }
-        Err(response) => response,
+        Err(response) => *response,
     }
 }
 
@@ -169,17 +169,16 @@ async fn is_holder_alive(core: &SharedMetadataContext, holder: &BrokerEntry) -> 
 async fn propose_and_take_last(
     core: &SharedMetadataContext,
     commands: Vec<Command>,
-) -> Result<Result<(), MetadataCommandError>, MetaResponse> {
-    match propose_local(core, commands, PROPOSAL_TIMEOUT).await {
+) -> Result<Result<(), MetadataCommandError>, Box<MetaResponse>> {
+    let response = match propose_local(core, commands, PROPOSAL_TIMEOUT).await {
         ProposeOutcome::Applied(CommandReplies { mut results, .. }) => {
-            Ok(results.pop().unwrap_or(Ok(DONE)).map(|_| ()))
+            return Ok(results.pop().unwrap_or(Ok(DONE)).map(|_| ()));
         }
-        ProposeOutcome::NotLeader => Err(MetaResponse::NotLeader { leader: core.leader() }),
-        ProposeOutcome::Rejected(error) => {
-            Err(MetaResponse::Rejected { retriable: false, reason: error.message })
-        }
-        ProposeOutcome::Unknown(reason) => Err(MetaResponse::Unknown(reason)),
-    }
+        ProposeOutcome::NotLeader => MetaResponse::NotLeader { leader: core.leader() },
+        ProposeOutcome::Rejected(error) => MetaResponse::Rejected { retriable: false, reason: error.message },
+        ProposeOutcome::Unknown(reason) => MetaResponse::Unknown(reason),
+    };
+    Err(Box::new(response))
 }
 
 const DONE: crate::metadata::command::CommandReply = crate::metadata::command::CommandReply::Done;
