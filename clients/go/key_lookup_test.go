@@ -67,9 +67,7 @@ func TestKeyLookup(t *testing.T) {
 		must(t, err)
 		var writers sync.WaitGroup
 		for range 4 {
-			writers.Add(1)
-			go func() {
-				defer writers.Done()
+			writers.Go(func() {
 				for added := 0; added < 5; {
 					current, err := client.Get(ctx, "prices", []byte("counter"))
 					if err == nil {
@@ -83,7 +81,7 @@ func TestKeyLookup(t *testing.T) {
 						return
 					}
 				}
-			}()
+			})
 		}
 		writers.Wait()
 		if got, err := client.Get(ctx, "prices", []byte("counter")); err != nil || string(got.Value) != "20" {

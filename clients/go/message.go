@@ -3,6 +3,7 @@ package altair
 import (
 	"encoding/json"
 	"fmt"
+	"slices"
 	"time"
 	"unicode/utf8"
 )
@@ -43,9 +44,9 @@ type Header struct {
 
 // Header returns the value of the last header with this key, and whether there is one.
 func (m Message) Header(key string) ([]byte, bool) {
-	for i := len(m.Headers) - 1; i >= 0; i-- {
-		if m.Headers[i].Key == key {
-			return m.Headers[i].Value, true
+	for _, v := range slices.Backward(m.Headers) {
+		if v.Key == key {
+			return v.Value, true
 		}
 	}
 	return nil, false

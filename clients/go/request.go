@@ -235,8 +235,7 @@ func (c *Client) prepareRetry(broker string, failure *Error, attempt int) time.D
 func retryDelay(err error, attempt int, limit time.Duration) time.Duration {
 	backoff := min(initialBackoff<<min(attempt-1, 10), limit)
 	delay := backoff/2 + rand.N(backoff/2)
-	var failure *Error
-	if errors.As(err, &failure) {
+	if failure, ok := errors.AsType[*Error](err); ok {
 		return max(delay, failure.retryAfter)
 	}
 	return delay

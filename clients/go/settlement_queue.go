@@ -70,7 +70,7 @@ func (q *settlementQueue) nextBatch() *settleBatch {
 		delete(q.due, popFront(&q.outcomes).lease)
 	}
 	for l := range q.due {
-		if !batch.tryAdd(settlement{Outcome: outcome.Outcome{Action: outcome.Extend}, lease: l}) {
+		if !batch.tryAdd(settlement{Action: outcome.Extend, lease: l}) {
 			break
 		}
 		batch.body["by"] = formatDuration(q.leaseDuration)

@@ -76,8 +76,7 @@ func (r *sharedRequest) send() error {
 func (r *sharedRequest) probe(header http.Header) error {
 	request := &call{method: http.MethodPost, path: sharedRequestPath, header: header, body: []byte(probeBody), isIdempotent: true}
 	err := r.queue.client.sendUntilDone(r.ctx, request)
-	var failure *Error
-	if errors.As(err, &failure) {
+	if failure, ok := errors.AsType[*Error](err); ok {
 		failure.Definite = true
 		r.onFailedAttempt(*failure)
 	}

@@ -62,7 +62,7 @@ func hasSignature(key []byte, header http.Header, body []byte) bool {
 	mac.Write([]byte(header.Get("Webhook-Id") + "." + header.Get("Webhook-Timestamp") + "."))
 	mac.Write(body)
 	expected := []byte("v1," + base64.StdEncoding.EncodeToString(mac.Sum(nil)))
-	for _, signature := range strings.Fields(header.Get("Webhook-Signature")) {
+	for signature := range strings.FieldsSeq(header.Get("Webhook-Signature")) {
 		if hmac.Equal([]byte(signature), expected) {
 			return true
 		}

@@ -41,11 +41,9 @@ func TestWork(t *testing.T) {
 		"slow handlers cause no releases":                    testSlowHandlersGetNoSurplus,
 		"a hung key does not keep the worker from others":    testHungKey,
 	} {
-		cases.Add(1)
-		go func() {
-			defer cases.Done()
+		cases.Go(func() {
 			t.Run(name, func(t *testing.T) { test(t, altair.New(broker), broker) })
-		}()
+		})
 	}
 	cases.Wait()
 	waitFor(t, "the workers' goroutines to end", func() bool {

@@ -44,7 +44,7 @@ func ExampleRunHandler() {
 		}
 		return altair.RetryAfter(time.Duration(order.Cakes*m.Attempt) * time.Second)
 	}
-	ctx, order := context.Background(), altair.QueueMessage{Message: altair.Message{Value: []byte(`{"cakes":30}`)}}
+	ctx, order := context.Background(), altair.QueueMessage{Value: []byte(`{"cakes":30}`)}
 
 	outcome := altairtest.RunHandler(ctx, charge, order)
 	fmt.Println(outcome.Action, outcome.Delay)

@@ -128,7 +128,7 @@ func (h hub) disconnect(client *altair.Client) {
 
 func (h hub) urls() []string {
 	var urls []string
-	for _, address := range strings.Split(cmp.Or(h.address, "127.0.0.1"), ",") {
+	for address := range strings.SplitSeq(cmp.Or(h.address, "127.0.0.1"), ",") {
 		address = strings.TrimSpace(address)
 		if !strings.Contains(address, "://") {
 			if _, _, err := net.SplitHostPort(address); err != nil && address != "" {

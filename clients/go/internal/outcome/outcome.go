@@ -102,8 +102,7 @@ func classify(err error) Outcome {
 		return Outcome{Action: Acknowledge}
 	}
 	result := Outcome{Action: Fail, Reason: fmt.Sprintf("%.*s", maxReasonChars, err.Error())}
-	var requested *Error
-	if errors.As(err, &requested) {
+	if requested, ok := errors.AsType[*Error](err); ok {
 		result.Action, result.Delay = requested.Action, min(requested.Delay, maxSentDelay)
 	}
 	return result
