@@ -156,7 +156,7 @@ export class Altair {
    */
   async *keys(topic, options) {
     const path = keyListPath(topic, options);
-    for (let after = ""; ; ) {
+    for (let after = ""; ;) {
       const page = await this.#read(path + after, isKeyPage);
       for (const document of page.keys) yield new Message(document);
       if (!page.next) return;

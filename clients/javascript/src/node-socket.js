@@ -14,7 +14,7 @@ const CLOSE_TIMEOUT_MS = 2000;
 /** Larger than any message that a broker sends. */
 const MAX_FRAME_BYTES = 128 << 20;
 
-/** A WebSocket client built on `node:http`. Node 20 has none, and the built-in one of later versions cannot pause. */
+/** A WebSocket client built on `node:http`. The built-in one cannot pause. */
 export class NodeSocket {
   /** @type {import("./socket.js").SocketListener} */
   #listener;

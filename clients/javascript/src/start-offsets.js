@@ -46,7 +46,7 @@ async function* listTopics(brokers, query) {
   yield* query.getAll("topic");
   const name = query.get("pattern");
   if (!name) return;
-  for (const parameters = new URLSearchParams({ name }); ; ) {
+  for (const parameters = new URLSearchParams({ name }); ;) {
     const page = await send(brokers, `/topics?${parameters}`, { shape: isTopicPage });
     for (const topic of page.topics) yield topic.name;
     if (!page.next) return;

@@ -257,7 +257,7 @@ export class Subscription {
   async #reconnectLoop() {
     if (this.#group && (this.#query.get("from") ?? "earliest") !== "earliest")
       await this.#commitStartOffsets(this.#group);
-    for (let failures = 0, hasEverOpened = false; !this.#closed; ) {
+    for (let failures = 0, hasEverOpened = false; !this.#closed;) {
       const query = new URLSearchParams(this.#query);
       if (this.#lastEventId) query.set("last_event_id", this.#lastEventId);
       const cursor = this.#brokers.cursor;

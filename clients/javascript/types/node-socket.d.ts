@@ -1,4 +1,4 @@
-/** A WebSocket client built on `node:http`. Node 20 has none, and the built-in one of later versions cannot pause. */
+/** A WebSocket client built on `node:http`. The built-in one cannot pause. */
 export declare class NodeSocket {
     #private;
     /**

@@ -125,7 +125,7 @@ export class SendQueue {
     const calls = [];
     /** @type {Producer | undefined} */
     let producer;
-    for (let chars = 0; ; ) {
+    for (let chars = 0; ;) {
       if (this.#oldest.length === 0) [this.#oldest, this.#newest] = [this.#newest.reverse(), []];
       const item = this.#oldest.at(-1);
       if (!item) return calls;
