@@ -6,7 +6,7 @@
   <version>1</version>
   <properties>
     <build>target</build>
-    <maven.compiler.release>17</maven.compiler.release>
+    <maven.compiler.release>25</maven.compiler.release>
     <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>
   </properties>
   <dependencies>
@@ -19,7 +19,7 @@
     <dependency>
       <groupId>org.apache.flink</groupId>
       <artifactId>flink-sql-avro-confluent-registry</artifactId>
-      <version>2.2.0</version>
+      <version>2.3.0</version>
       <exclusions>
         <exclusion>
           <groupId>*</groupId>
@@ -42,7 +42,7 @@
     <dependency>
       <groupId>com.github.erosb</groupId>
       <artifactId>everit-json-schema</artifactId>
-      <version>1.14.6</version>
+      <version>1.14.8</version>
     </dependency>
     <dependency>
       <groupId>org.slf4j</groupId>
@@ -57,11 +57,11 @@
     <plugins>
       <plugin>
         <artifactId>maven-compiler-plugin</artifactId>
-        <version>3.14.0</version>
+        <version>3.16.0</version>
       </plugin>
       <plugin>
         <artifactId>maven-dependency-plugin</artifactId>
-        <version>3.8.1</version>
+        <version>3.11.0</version>
         <configuration>
           <outputDirectory>${build}/libraries</outputDirectory>
         </configuration>
