@@ -13,7 +13,7 @@ class BackgroundThreads:
         self.stopped = threading.Event()
         self.threads: list[threading.Thread] = []
 
-    def __enter__(self) -> "BackgroundThreads":
+    def __enter__(self) -> BackgroundThreads:
         """Return this object."""
         return self
 

@@ -80,7 +80,7 @@ def consume(
                 if commits and time.monotonic() - last_commit > 0.5:
                     consumer.commit(asynchronous=False)
                     last_commit = time.monotonic()
-        except (ValueError, KafkaException):
+        except ValueError, KafkaException:
             # The handler raised an error, or a Kafka call failed. Restart after a short backoff.
             threads.stopped.wait(0.2)
         finally:

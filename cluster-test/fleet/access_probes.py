@@ -35,7 +35,7 @@ WEBSOCKET_HEADERS = {
 }
 TEXT_FRAME, CLOSE_FRAME = 0x81, 0x88
 
-Successes = Generator[None, None, None]
+Successes = Generator[None]
 
 
 @dataclass(frozen=True)

@@ -28,7 +28,7 @@ class Shape:
     by_packet: bool = False
 
     @classmethod
-    def parse(cls, text: str) -> "Shape":
+    def parse(cls, text: str) -> Shape:
         """Parse a list such as `X>C,C>X` or `packets:X>C`."""
         links = frozenset(text.removeprefix("packets:").upper().split(","))
         if not links.issubset(LINKS):
@@ -55,7 +55,7 @@ class Shape:
         name = "+".join(parts)
         return ("packets:" if self.by_packet else "") + ALIASES.get(name, name)
 
-    def mirror(self) -> "Shape":
+    def mirror(self) -> Shape:
         """Return the equivalent shape in which X and Y have changed places."""
         swap = str.maketrans("XY", "YX")
         return Shape(frozenset(link.translate(swap) for link in self.links), self.by_packet)

@@ -2,9 +2,6 @@
 
 import time
 from collections.abc import Callable
-from typing import TypeVar
-
-T = TypeVar("T")
 
 TIMEOUT_SECS = 120
 """The time that a healthy cluster gets for a request, or to meet a condition."""
@@ -22,7 +19,7 @@ def require(condition: object, problem: str) -> None:
         raise UnavailableError(problem)
 
 
-def eventually(
+def eventually[T](
     action: Callable[[], T],
     *,
     timeout_secs: float = RETRY_TIMEOUT_SECS,

@@ -28,7 +28,7 @@ class Trend:
     allowed: float
 
     @classmethod
-    def from_series(cls, quantity: str, values: list[float]) -> "Trend":
+    def from_series(cls, quantity: str, values: list[float]) -> Trend:
         """Summarize measurements that were taken at regular intervals."""
         if len(values) < 8:
             raise ValueError(f"{len(values)} samples of {quantity} are too few")

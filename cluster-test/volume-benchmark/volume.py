@@ -37,11 +37,11 @@ class DeviceCounters:
     writes: int = 0
     written_bytes: int = 0
 
-    def __add__(self, other: "DeviceCounters") -> "DeviceCounters":
+    def __add__(self, other: DeviceCounters) -> DeviceCounters:
         """Add the counters of another device."""
         return DeviceCounters(**{name: value + vars(other)[name] for name, value in vars(self).items()})
 
-    def __sub__(self, other: "DeviceCounters") -> "DeviceCounters":
+    def __sub__(self, other: DeviceCounters) -> DeviceCounters:
         """Subtract an earlier sample."""
         return DeviceCounters(**{name: value - vars(other)[name] for name, value in vars(self).items()})
 

@@ -41,7 +41,7 @@ class Worker:
         description = f"reports {kind} {count} times (job: {job})"
         self.wait_until(description, lambda _: len(self.attempts(kind, job)) >= count)
 
-    def wait_until(self, description: str, condition: Callable[["Worker"], object]) -> None:
+    def wait_until(self, description: str, condition: Callable[[Worker], object]) -> None:
         """Wait until the condition holds for this worker, which must keep running."""
 
         def holds() -> object:
@@ -91,7 +91,7 @@ class ScenarioFixture:
         """Leave out the other languages, because the scenario does not apply to them."""
         self.drivers = {name: driver for name, driver in self.drivers.items() if name in languages}
 
-    def with_topic(self, suffix: str) -> "ScenarioFixture":
+    def with_topic(self, suffix: str) -> ScenarioFixture:
         """Return a fixture for another topic, with its own queues, jobs and workers."""
         (directory := self.directory / suffix).mkdir()
         return replace(self, topic=f"{self.topic}.{suffix}", directory=directory, workers=[], keys=[])

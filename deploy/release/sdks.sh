@@ -23,7 +23,7 @@ npm pack --silent --pack-destination "$out" "$work/javascript" >/dev/null
 stage python
 if [ -n "$repository" ]; then printf '\n[project.urls]\nSource = "%s"\n' "$repository" >>"$work/python/pyproject.toml"; fi
 python3 -m venv --without-pip "$work/venv"
-python3 -m pip --python "$work/venv/bin/python" install --quiet --disable-pip-version-check flit_core==3.12.0
+python3 -m pip --python "$work/venv/bin/python" install --quiet --disable-pip-version-check flit_core==4.2.0
 (cd "$work/python" && "$work/venv/bin/python" -B - "$out") <<'EOF'
 import sys
 from flit_core import buildapi

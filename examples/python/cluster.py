@@ -2,15 +2,12 @@
 
 import time
 from collections.abc import Callable, Sequence
-from typing import TypeVar
 
 import grpc
 from altair.v1.broker_pb2 import PartitionFetched, PartitionOffset, ProduceResult
 from altair.v1.common_pb2 import ErrorDetail
 
-Response = TypeVar("Response")
 # Per-partition results. Each has its own `error` field, because the gRPC status of the call is OK.
-PartitionResult = TypeVar("PartitionResult", ProduceResult, PartitionFetched, PartitionOffset)
 
 # Without a deadline, a call to an unreachable broker could hang forever.
 RPC_TIMEOUT_S = 5
@@ -46,7 +43,7 @@ class Cluster:
         """Add broker addresses that requests can fail over to."""
         self._addresses += [address for address in addresses if address not in self._addresses]
 
-    def call(self, rpc: Callable[[grpc.Channel], Response], timeout_s: float = 30) -> Response:
+    def call[Response](self, rpc: Callable[[grpc.Channel], Response], timeout_s: float = 30) -> Response:
         """Send an idempotent call to any broker, and retry transient errors until the timeout."""
         deadline, definite = time.monotonic() + timeout_s, True
         while True:
@@ -61,7 +58,7 @@ class Cluster:
             self._rotate_brokers()
             _back_off(detail)
 
-    def call_leader(
+    def call_leader[PartitionResult: (ProduceResult, PartitionFetched, PartitionOffset)](
         self,
         topic: str,
         partition: int,

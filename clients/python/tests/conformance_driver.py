@@ -25,7 +25,7 @@ def report_error(error: BaseException) -> None:
     report(f"error {getattr(error, 'code', '') or error}")
 
 
-def perform(message: QueueMessage) -> Generator[float, None, None]:
+def perform(message: QueueMessage) -> Generator[float]:
     """Perform the message's action, and yield the seconds to sleep."""
     job = message.json()
     delivery, seconds = f"{job['id']} {message.attempt}", job.get("ms", 0) / 1000

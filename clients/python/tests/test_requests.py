@@ -5,7 +5,7 @@ import random
 import socket
 import threading
 from contextlib import closing
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta, timezone
 from http.client import HTTPConnection
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from itertools import islice
@@ -22,7 +22,7 @@ def read(client, topic, count, **options):
 
 
 def test_values_keys_and_headers_round_trip(client, topic):
-    time, headers = datetime.now(timezone.utc).replace(microsecond=7000), {"a": "é", "b": b"\xff", "c": None}
+    time, headers = datetime.now(UTC).replace(microsecond=7000), {"a": "é", "b": b"\xff", "c": None}
     assert client.produce(topic, {"n": 2**70}, key=b"\xfe", headers=headers, timestamp=time).offset == 0
     values = ["é", b"\0\xff", memoryview(b"text"), "", None, False]
     client.produce_batch(topic, (Record(value, key="") for value in values), atomic=True)

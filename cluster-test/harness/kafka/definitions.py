@@ -23,7 +23,7 @@ class Field:
     tag: int
     default: Any
     entity: str
-    fields: tuple["Field", ...]
+    fields: tuple[Field, ...]
 
 
 @dataclass(frozen=True)

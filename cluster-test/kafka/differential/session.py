@@ -6,7 +6,7 @@ from contextlib import ExitStack
 from dataclasses import dataclass
 from io import BytesIO
 from random import Random
-from typing import Any, TypeVar
+from typing import Any
 from uuid import UUID
 
 from harness.kafka.codec import Codec
@@ -17,7 +17,6 @@ from harness.wait import UnavailableError, eventually, require
 from normalizer import Normalizer, reduce_response, select_version
 from transcript import Step, Transcript, to_json
 
-T = TypeVar("T")
 RETRIABLE = frozenset(
     {
         "COORDINATOR_LOAD_IN_PROGRESS",
@@ -87,7 +86,7 @@ class Session:
         """Returns a unique name. Topics and empty groups with such names are deleted afterwards."""
         return self.prefix + suffix
 
-    def pick(self, *choices: T) -> T:
+    def pick[T](self, *choices: T) -> T:
         return choices[int(self.rng.random() * len(choices))]
 
     def chance(self, probability: float) -> bool:

@@ -3,9 +3,7 @@
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import replace
-from typing import TypedDict
-
-from typing_extensions import Self, Unpack
+from typing import Self, TypedDict, Unpack
 
 from . import _responses
 from ._broker_pool import BrokerPool, ClientOptions, Metrics, Request

@@ -1,8 +1,7 @@
 """The blocking client, which runs an asyncio client on the I/O thread."""
 
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator
-
-from typing_extensions import Self, Unpack
+from typing import Self, Unpack
 
 from ._async_client import AsyncClient, TopicOptions
 from ._broker_pool import ClientOptions, Metrics

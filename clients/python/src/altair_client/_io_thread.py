@@ -6,18 +6,13 @@ import selectors
 import threading
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Executor, Future
-from typing import Any, TypeVar
-
-from typing_extensions import TypeVarTuple, Unpack
-
-T = TypeVar("T")
-Arguments = TypeVarTuple("Arguments")
+from typing import Any
 
 pinned: set[object] = set()
 """Objects that must not be finalized at exit, or in a forked child, which shares its parent's connections."""
 
 _lock = threading.Lock()
-_loop: "_BackgroundLoop | None" = None
+_loop: _BackgroundLoop | None = None
 
 
 class _BackgroundLoop(asyncio.SelectorEventLoop):
@@ -27,8 +22,8 @@ class _BackgroundLoop(asyncio.SelectorEventLoop):
         self.pinned = pinned  # Python never finalizes objects that a daemon thread's stack refers to.
         self.thread = threading.Thread(target=self.run_forever, name="altair-io", daemon=True)
 
-    def run_in_executor(
-        self, executor: Executor | None, func: Callable[[Unpack[Arguments]], T], *args: Unpack[Arguments]
+    def run_in_executor[T, *Arguments](
+        self, executor: Executor | None, func: Callable[[*Arguments], T], *args: *Arguments
     ) -> asyncio.Future[T]:
         try:
             return super().run_in_executor(executor, func, *args)
@@ -58,11 +53,11 @@ def is_current_thread() -> bool:
     return _loop is not None and _loop.thread.ident == threading.get_ident()
 
 
-def submit(coroutine: Coroutine[Any, Any, T]) -> Future[T]:
+def submit[T](coroutine: Coroutine[Any, Any, T]) -> Future[T]:
     return asyncio.run_coroutine_threadsafe(coroutine, _loop or get_loop())
 
 
-def run(coroutine: Coroutine[Any, Any, T]) -> T:
+def run[T](coroutine: Coroutine[Any, Any, T]) -> T:
     """Block until the coroutine ends. An interruption, such as Ctrl-C, cancels it."""
     if is_current_thread():
         coroutine.close()
@@ -76,7 +71,7 @@ def run(coroutine: Coroutine[Any, Any, T]) -> T:
         future.cancel()
 
 
-async def run_async(coroutine: Coroutine[Any, Any, T]) -> T:
+async def run_async[T](coroutine: Coroutine[Any, Any, T]) -> T:
     return await asyncio.wrap_future(submit(coroutine))
 
 

@@ -4,14 +4,12 @@ import json
 from base64 import b64encode
 from collections.abc import Mapping
 from dataclasses import dataclass
-from datetime import datetime, timezone
-from typing import Literal, TypeAlias, TypedDict
-
-from typing_extensions import Unpack
+from datetime import UTC, datetime
+from typing import Literal, TypedDict, Unpack
 
 from ._encoding import Binary, Duration, Json, encode_json, format_duration, reject_unknown_options, to_bytes
 
-Acks: TypeAlias = Literal["all", "leader", "none"]
+type Acks = Literal["all", "leader", "none"]
 
 
 class RecordOptions(TypedDict, total=False):
@@ -103,4 +101,4 @@ def _encode_field(name: str, value: object) -> dict[str, object]:
 def _to_utc(name: str, time: object) -> datetime:
     if not isinstance(time, datetime) or time.utcoffset() is None:
         raise TypeError(f"{name} must be a datetime with a time zone, such as datetime.now(timezone.utc)")
-    return time.astimezone(timezone.utc)
+    return time.astimezone(UTC)

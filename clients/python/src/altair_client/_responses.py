@@ -1,11 +1,10 @@
 """The fields that the client relies on in each response. Without them, a response is not a broker's."""
 
 from dataclasses import dataclass
-from typing import TypeAlias
 
 from ._encoding import Json
 
-Shape: TypeAlias = object
+type Shape = object
 """A type, a set of field names, a dict of fields, a list of one shape, a tuple of choices, or `Items`."""
 
 PROBLEM = {"code": str, "retriable": bool}
@@ -51,7 +50,7 @@ def is_result_line(line: Json) -> bool:
             and all(matches(each, _FAILED_RECORDS) for each in line["failed"])
             and all(type(index) is int for index in line["deferred"])
         )
-    except (AttributeError, KeyError, TypeError):
+    except AttributeError, KeyError, TypeError:
         return False
 
 

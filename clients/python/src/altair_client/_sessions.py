@@ -40,7 +40,7 @@ class SessionCache:
         shared.users += 1
         try:
             yield shared.session
-        except asyncio.TimeoutError:
+        except TimeoutError:
             if self._sessions.get(loop) is shared:
                 del self._sessions[loop]
                 shared.is_retired = True
@@ -78,7 +78,7 @@ class SessionCache:
             await _io_thread.run_async(self.close())
 
 
-async def _close_when_finalized(session: aiohttp.ClientSession) -> AsyncGenerator[None, None]:
+async def _close_when_finalized(session: aiohttp.ClientSession) -> AsyncGenerator[None]:
     """Rely on asyncio to close this generator when its loop shuts down or the client is garbage collected."""
     _io_thread.pinned.add(session)
     try:

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from functools import partial
 from math import inf
 from time import monotonic
-from typing import TypeAlias, TypedDict
+from typing import TypedDict
 from urllib.parse import urlencode
 
 import aiohttp
@@ -22,7 +22,7 @@ from ._message import Message
 from ._retries import FailoverPolicy, backoff
 from ._start_offsets import commit_start_offsets, is_pattern
 
-WebSocket: TypeAlias = "aiohttp.ClientWebSocketResponse[bool]"
+type WebSocket = aiohttp.ClientWebSocketResponse[bool]
 
 _MAX_BUFFERED_MESSAGES = 1000
 _MAX_BUFFERED_CHARS = 8 << 20

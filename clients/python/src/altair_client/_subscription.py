@@ -4,8 +4,7 @@ import asyncio
 import os
 import sys
 from collections.abc import AsyncIterator, Iterator
-
-from typing_extensions import Self
+from typing import Self
 
 from . import _io_thread
 from ._message import Message

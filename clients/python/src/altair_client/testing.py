@@ -6,9 +6,7 @@ import time
 from base64 import b64decode
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
-from typing import TypedDict
-
-from typing_extensions import Unpack
+from typing import TypedDict, Unpack
 
 from ._encoding import Binary, Json, check_integer, encode_json, reject_unknown_options
 from ._message import QueueMessage

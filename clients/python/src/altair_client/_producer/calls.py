@@ -32,7 +32,7 @@ class Producer:
 class ProduceCall:
     # Both are set from the first attempt until the call is released.
     producer: Producer
-    group: "CallGroup"
+    group: CallGroup
 
     def __init__(self, topic: str, record: Record, acks: Acks, idempotency_key: str | None) -> None:
         self.fields = b'"topic":%b,"acks":%b,%b' % (encode_json(topic), encode_json(acks), record._json[1:-1])
@@ -78,7 +78,7 @@ class ProduceCall:
         reason = self.last_error.message if self.last_error else ""
         self.reject(AltairError({"code": "ALT-3006", "detail": detail, "reason": reason, "retriable": True}))
 
-    def has_context_of(self, other: "ProduceCall") -> bool:
+    def has_context_of(self, other: ProduceCall) -> bool:
         """Compare identities, because the application's values can have any `__eq__`."""
         own, others = (
             {variable: id(value) for variable, value in call.context.items()} for call in (self, other)
@@ -89,7 +89,7 @@ class ProduceCall:
 class CallGroup:
     """Consecutive calls for one partition. They share a request, in which the broker keeps their order."""
 
-    def __init__(self, first: ProduceCall, on_finished: Callable[["CallGroup"], None]) -> None:
+    def __init__(self, first: ProduceCall, on_finished: Callable[[CallGroup], None]) -> None:
         self.calls = [first]
         self.size = first.size
         self.reserved_bytes = 0

@@ -6,7 +6,6 @@ from collections.abc import Callable, Coroutine
 from dataclasses import dataclass, field
 from functools import partial
 from time import monotonic
-from typing import TypeVar
 
 from .._broker_pool import BrokerPool
 from .._errors import AltairError
@@ -14,8 +13,6 @@ from .._retries import MIN_ATTEMPT_TIME, backoff, timed_out_before_send_error
 from .calls import MAX_REQUEST_BYTES, MAX_REQUEST_RECORDS, CallGroup, ProduceCall, Producer
 from .separate_requests import send_separately
 from .shared_request import SharedRequest
-
-T = TypeVar("T")
 
 # A request waits for the response to the previous one, but at most this long for each request in flight.
 _PACING = 0.002
@@ -40,7 +37,7 @@ class ProcessState:
         except IndexError:
             return Producer()
 
-    def spawn(
+    def spawn[T](
         self, call: ProduceCall, work: Coroutine[object, object, T], on_end: Callable[[asyncio.Task[T]], None]
     ) -> None:
         """Run a task in the context of a call, and then `on_end`, even if the task is cancelled at once."""

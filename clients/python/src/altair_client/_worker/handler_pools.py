@@ -3,7 +3,6 @@
 import asyncio
 import concurrent.futures
 import inspect
-import sys
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext
@@ -11,7 +10,7 @@ from contextvars import copy_context
 from dataclasses import replace
 from functools import partial
 from queue import SimpleQueue
-from typing import Any, TypeAlias
+from typing import Any
 
 from .. import _io_thread
 from .._broker_pool import BrokerPool
@@ -30,7 +29,7 @@ from .outcome import (
 from .queue_worker import QueueWorker
 from .signals import stop_on_signals, was_signalled
 
-HandlerTasks: TypeAlias = dict[Job, asyncio.Task[Any]]
+type HandlerTasks = dict[Job, asyncio.Task[Any]]
 
 _STOP_POLL_INTERVAL = 0.1
 
@@ -135,7 +134,7 @@ async def _run_task(
             try:
                 result = handler(job.to_message())
                 outcome = classify_result(await result if inspect.isawaitable(result) else result)
-            except (KeyboardInterrupt, GeneratorExit):
+            except KeyboardInterrupt, GeneratorExit:
                 worker.scheduler.finish(job, RELEASE)
                 raise
             except BaseException as error:
@@ -144,7 +143,7 @@ async def _run_task(
                 worker.finish(job, outcome)
             finally:
                 del busy[job]
-            if sys.version_info >= (3, 11) and job.is_overdue:
+            if job.is_overdue:
                 task.uncancel()  # Otherwise, the next handler would see the task as being cancelled.
             await asyncio.sleep(0)  # A handler that never suspends must not starve other tasks.
 

@@ -5,12 +5,12 @@ import re
 import socket
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import Literal, TypeAlias
+from typing import Literal
 
 from .._errors import logger
 from .jobs import QueueBuffer
 
-WorkerState: TypeAlias = Literal["working", "isolating", "empty"]
+type WorkerState = Literal["working", "isolating", "empty"]
 
 _REPORT_INTERVAL = 1.0
 

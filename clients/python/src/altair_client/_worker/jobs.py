@@ -17,7 +17,7 @@ class Job:
     """A leased message."""
 
     document: Json
-    run: "JobRun"
+    run: JobRun
     lease_deadline: float
     outcome: Outcome = RELEASE
     started_at: float = 0
@@ -38,14 +38,14 @@ class Job:
 class JobRun:
     """The jobs of one response with the same key, which run one at a time and in order."""
 
-    queue: "QueueBuffer"
+    queue: QueueBuffer
     key: object
     """The ordering key, or the identity of a record that has none."""
     is_ordered: bool
     received_at: float
     waiting: deque[Job] = field(default_factory=deque)
     current: Job | None = None
-    successor: "JobRun | None" = None
+    successor: JobRun | None = None
     """A redelivery of the key, which waits for the handler of `current`."""
 
 

@@ -5,12 +5,12 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from pathlib import Path
 from traceback import format_exception_only, walk_tb
-from typing import Literal, TypeAlias
+from typing import Literal
 
 from .._errors import Reject, Retry
 from .._message import QueueMessage
 
-Handler: TypeAlias = Callable[[QueueMessage], object]
+type Handler = Callable[[QueueMessage], object]
 
 _MAX_REASON_CHARS = 1000
 _MAX_FRAMES = 5

@@ -54,7 +54,7 @@ def _handle_signal(number: int, frame: FrameType | None) -> None:
 
 
 def _is_standard_interrupt_handler(handler: object) -> bool:
-    """Recognize Python's handler for Ctrl-C, and the one that `asyncio.run` installs since Python 3.11."""
+    """Recognize Python's handler for Ctrl-C, and the one that `asyncio.run` installs."""
     is_from_asyncio = isinstance(handler, partial) and handler.func.__module__ == "asyncio.runners"
     return is_from_asyncio or handler is signal.default_int_handler
 
