@@ -112,7 +112,6 @@ fn worker_threads(command: &args::Command) -> usize {
 }
 
 /// Prints a clap error without secrets. `--help` and `--version` exit successfully; everything else is a usage error.
-#[must_use]
 pub fn report_usage(error: &clap::Error) -> ExitCode {
     let text = error.to_string();
     if error.use_stderr() && wire::redaction::redact(&text) != text {

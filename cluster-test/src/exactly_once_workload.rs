@@ -221,7 +221,7 @@ async fn produce_orders(config: &ClientConfig) -> Result<(), ClientError> {
         max_block_ms,
         ..ProducerConfig::default()
     })?;
-    for number in 0_u64.. {
+    for number in 0..=u64::MAX {
         sleep(PRODUCE_INTERVAL).await;
         if let Ok(delivery) = producer.send(ProducerRecord::new(ORDERS_TOPIC, number.to_string())).await {
             drop(delivery.await);

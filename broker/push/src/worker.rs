@@ -151,10 +151,10 @@ impl PushWorker {
         while !self.ready.is_empty() {
             match (self.delivery.clone(), self.endpoint.blocked_until(now)) {
                 (Some(delivery), None) => match self.endpoint.send_decision(now) {
-                    SendDecision::Now(_) => match self.take_permit() {
-                        Some(permit) => self.send(&delivery, now, permit),
-                        None => return None,
-                    },
+                    SendDecision::Now(_) => {
+                        let permit = self.take_permit()?;
+                        self.send(&delivery, now, permit);
+                    }
                     SendDecision::WaitUntil(at) => return Some(at),
                     SendDecision::WaitForResponse => return None,
                 },

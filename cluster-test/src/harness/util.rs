@@ -36,7 +36,8 @@ fn find_binary(env_var: &str, name: &str) -> PathBuf {
         return PathBuf::from(path);
     }
     let current_exe = std::env::current_exe().unwrap_or_default();
-    let found = current_exe.ancestors().skip(1).take(2).map(|dir| dir.join(name)).find(|path| path.is_file());
+    // The executable of a test is in `build/PACKAGE/HASH/out`, below the directory of the binaries.
+    let found = current_exe.ancestors().skip(1).take(5).map(|dir| dir.join(name)).find(|path| path.is_file());
     found.unwrap_or_else(|| {
         panic!("{name} has not been built: run `cargo build --release --workspace` first, or set {env_var}")
     })

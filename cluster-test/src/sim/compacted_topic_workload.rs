@@ -81,7 +81,7 @@ impl CompactedWorkload {
             max_block_ms,
             ..ProducerConfig::default()
         })?;
-        for number in 0_u64.. {
+        for number in 0..=u64::MAX {
             sleep(PRODUCE_INTERVAL).await;
             let key = u8::try_from(number % u64::from(KEY_COUNT)).unwrap_or_default();
             let value = (number % TOMBSTONE_ONE_IN > 0).then(|| Bytes::from(number.to_string()));

@@ -61,7 +61,7 @@ impl InFlightByteBudget {
     /// Reserves `bytes`. Returns false and reserves nothing if that would exceed the limit.
     fn try_reserve(&self, bytes: u64) -> bool {
         let sum = |used: u64| used.checked_add(bytes).filter(|sum| *sum <= self.limit);
-        self.used.fetch_update(Ordering::Relaxed, Ordering::Relaxed, sum).is_ok()
+        self.used.try_update(Ordering::Relaxed, Ordering::Relaxed, sum).is_ok()
     }
 
     fn release(&self, bytes: u64) {

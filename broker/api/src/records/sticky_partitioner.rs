@@ -26,7 +26,7 @@ impl StickyWindow {
             let is_expired = now.wrapping_sub(started) >= STICKY_WINDOW_MS;
             is_expired.then(|| u64::from(number.wrapping_add(1)) << 32 | u64::from(now))
         };
-        match self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, next) {
+        match self.0.try_update(Ordering::Relaxed, Ordering::Relaxed, next) {
             Ok(before) => unpack_state(before).0.wrapping_add(1),
             Err(current) => unpack_state(current).0,
         }

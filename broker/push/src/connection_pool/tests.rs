@@ -117,7 +117,7 @@ fn serve(
 ) -> mpsc::Receiver<usize> {
     let (sender, receiver) = mpsc::channel(100);
     TaskScope::root(FatalShutdown::new()).spawn("endpoint", async move {
-        for index in 0.. {
+        for index in 0..=usize::MAX {
             let (mut stream, _) = listener.accept().await.unwrap();
             for _ in 0..requests_per_connection {
                 if !read_request(&mut stream).await {

@@ -23,7 +23,7 @@ pub(super) async fn transfer_leaders(
     topic: &str,
     recorder: &HistoryRecorder,
 ) {
-    for round in 0_usize.. {
+    for round in 0..=usize::MAX {
         tokio::time::sleep(TRANSFER_INTERVAL).await;
         let Some((partition, to)) = pick_target(client, topic, round).await else {
             recorder.fault(
