@@ -139,7 +139,7 @@ mod tests {
     fn batch(compression: Compression) -> Bytes {
         let mut builder = RecordBatchBuilder::new(compression).producer(ProducerId(77), 3, 500);
         for n in 0..10 {
-            builder.push(n * 1000, Some(b"key"), (n != 3).then_some(b"value"), &[("h", &[7])]);
+            builder.push(n * 1000, Some(b"key"), (n != 3).then_some(&[b'v'; 40]), &[("h", &[7])]);
         }
         let mut batch = builder.build().unwrap().to_vec();
         stamp(&mut batch, 100.into(), 5.into());

@@ -144,6 +144,8 @@ mod tests {
     fn lz4_with(info: FrameInfo, records: &[u8]) -> Vec<u8> {
         let mut encoder = FrameEncoder::with_frame_info(info, Vec::new());
         encoder.write_all(records).unwrap();
+        // Otherwise, the encoder adds the content size to the header of a small frame.
+        encoder.flush().unwrap();
         encoder.finish().unwrap()
     }
 
@@ -171,7 +173,7 @@ mod tests {
         let records = &plain_batch(&[0; 200])[BATCH_HEADER_LEN..];
         let len = u8::try_from(records.len()).unwrap();
         let gzip = |part: &[u8]| compress_block(Gzip, part).unwrap();
-        let lz4 = compress_block(Lz4, records).unwrap();
+        let lz4 = lz4_with(FrameInfo::new(), records);
         let (unterminated, end) = lz4.split_at(lz4.len() - 4);
         // Ten literals, a match, and only four more literals.
         let short_tail = [&[19, 0, 0, 0, 0xaf], &records[..10], &[1, 0, len - 33, 0x40, 0, 0, 0, 0]].concat();

@@ -217,6 +217,7 @@ mod tests {
     use wire::record::{Compression, RecordBatchBuilder, seal, set_transaction};
 
     use super::*;
+    use crate::records::validate_batches::tests::zstd_without_size;
 
     fn batch(offsets: Range<u64>) -> Bytes {
         let mut builder = RecordBatchBuilder::new(Compression::None);
@@ -273,11 +274,11 @@ mod tests {
     fn zstd_windows_that_consumers_reject_are_corrected() {
         let plain = batch(7..5007);
         let (header, records) = plain.split_at(BATCH_HEADER_LEN);
-        let mut understated = zstd::encode_all(records, 1).unwrap();
+        let mut understated = zstd_without_size(records);
         // The window descriptor for 1 KiB.
         understated[5] = 0;
         let (first, rest) = records.split_at(10);
-        let mut oversized = zstd::encode_all(rest, 1).unwrap();
+        let mut oversized = zstd_without_size(rest);
         // A header with a window of 16 MiB and a content size.
         let size = u32::try_from(rest.len()).unwrap().to_le_bytes();
         oversized.splice(4..6, [0x80, 14 << 3].into_iter().chain(size));

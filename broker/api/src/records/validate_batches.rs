@@ -215,7 +215,7 @@ fn validation_error(error: RecordError) -> ApiError {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use std::sync::Arc;
 
     use aws_lc_rs::digest::{SHA256, digest};
@@ -230,6 +230,13 @@ mod tests {
     use super::*;
 
     const NOW_MS: i64 = 1000;
+
+    /// Returns a frame whose sixth byte is a window descriptor, which a small frame of known size lacks.
+    pub(crate) fn zstd_without_size(data: &[u8]) -> Vec<u8> {
+        let mut encoder = zstd::Encoder::new(Vec::new(), 1).unwrap();
+        std::io::Write::write_all(&mut encoder, data).unwrap();
+        encoder.finish().unwrap()
+    }
 
     fn topic_with_limit(name: &str, value: u32) -> Topic {
         let mut cluster = MetadataFixture::with_brokers(1);
@@ -291,7 +298,7 @@ mod tests {
         for frame_bytes in [records.len(), 3000] {
             let mut batch = header.to_vec();
             for part in records.chunks(frame_bytes) {
-                let mut frame = zstd::encode_all(part, 1).unwrap();
+                let mut frame = zstd_without_size(part);
                 // The window descriptor for 1 KiB.
                 frame[5] = 0;
                 batch.extend(frame);

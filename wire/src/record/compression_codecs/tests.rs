@@ -2,7 +2,7 @@
 
 use std::io::Read;
 
-use lz4_flex::frame::{BlockMode, BlockSize, FrameDecoder, FrameEncoder, FrameInfo};
+use lz4_flex::frame::{BlockMode, BlockSize, FrameEncoder, FrameInfo};
 use proptest::prelude::*;
 use proptest::sample::Index;
 
@@ -16,7 +16,7 @@ fn decode(compression: Compression, block: &[u8], limit: usize) -> Option<Vec<u8
 
 fn decode_as_released(compression: Compression, block: &[u8]) -> Option<Vec<u8>> {
     let decoder: Box<dyn Read> = match compression {
-        Compression::Lz4 => Box::new(FrameDecoder::new(block)),
+        Compression::Lz4 => Box::new(released_lz4::frame::FrameDecoder::new(block)),
         Compression::Gzip => Box::new(flate2::read::MultiGzDecoder::new(block)),
         _ => {
             let mut decoder = zstd::Decoder::with_buffer(block).unwrap();
