@@ -38,7 +38,7 @@ function startScriptedWorker(context, settings = {}) {
     stop.abort();
     return finished;
   });
-  const next = async (/** @type {keyof typeof streams} */ name) => (await streams[name].next()).value[0];
+  const next = async (/** @type {keyof typeof streams} */ name) => (await streams[name].next()).value?.[0];
   /** Responds to the next request in this state, after any `isolating` ones. @param {string} state */
   const respond = async (state, response = {}) => {
     let request = await next("receive");
