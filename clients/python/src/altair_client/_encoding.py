@@ -5,12 +5,12 @@ import math
 import re
 from collections.abc import Iterable, Mapping
 from datetime import timedelta
-from typing import Any
+from typing import Any, TypeAlias
 from urllib.parse import quote
 
-type Json = Any
-type Binary = bytes | bytearray | memoryview
-type Duration = float | timedelta | str
+Json: TypeAlias = Any
+Binary: TypeAlias = bytes | bytearray | memoryview
+Duration: TypeAlias = float | timedelta | str
 """Seconds, a timedelta, or text such as "10m" or "1h 30m"."""
 
 _ENCODER = json.JSONEncoder(allow_nan=False, ensure_ascii=False, separators=(",", ":"))

@@ -1,10 +1,12 @@
 """Identifies the jobs and delayed records that an application retries or cancels."""
 
+from typing import TypeAlias
+
 from ._encoding import path_segment
 from ._message import Message
 from ._record import Receipt
 
-type Position = str | Receipt | Message
+Position: TypeAlias = str | Receipt | Message
 
 
 def format_position(job: Position) -> str:

@@ -1,7 +1,7 @@
 """Builds the requests for a topic with a key index."""
 
 from base64 import urlsafe_b64encode
-from typing import TypedDict
+from typing import TypeAlias, TypedDict
 from urllib.parse import urlencode
 
 from . import _responses
@@ -17,7 +17,7 @@ from ._encoding import (
     to_bytes,
 )
 
-type Key = str | Binary
+Key: TypeAlias = str | Binary
 
 
 class GetOptions(TypedDict, total=False):

@@ -5,11 +5,11 @@ from base64 import b64encode
 from collections.abc import Mapping
 from dataclasses import dataclass
 from datetime import UTC, datetime
-from typing import Literal, TypedDict, Unpack
+from typing import Literal, TypeAlias, TypedDict, Unpack
 
 from ._encoding import Binary, Duration, Json, encode_json, format_duration, reject_unknown_options, to_bytes
 
-type Acks = Literal["all", "leader", "none"]
+Acks: TypeAlias = Literal["all", "leader", "none"]
 
 
 class RecordOptions(TypedDict, total=False):

@@ -5,12 +5,12 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from pathlib import Path
 from traceback import format_exception_only, walk_tb
-from typing import Literal
+from typing import Literal, TypeAlias
 
 from .._errors import Reject, Retry
 from .._message import QueueMessage
 
-type Handler = Callable[[QueueMessage], object]
+Handler: TypeAlias = Callable[[QueueMessage], object]
 
 _MAX_REASON_CHARS = 1000
 _MAX_FRAMES = 5
