@@ -61,7 +61,9 @@ mkdir "$root/DEBIAN" "$work/debian"
 install -m 755 deploy/debian/{postinst,prerm,postrm} "$root/DEBIAN"
 echo /etc/altair/altair.yaml >"$root/DEBIAN/conffiles"
 printf 'Source: altair\n\nPackage: altair\nArchitecture: any\n' >"$work/debian/control"
-libraries=$(cd "$work" && dpkg-shlibdeps -O root/usr/bin/altair root/usr/bin/altair-cli | sed 's/^shlibs:Depends=//')
+# The package depends on the distribution's libraries, even if a separately installed compiler has its own copies.
+system_libraries=/usr/lib/$(dpkg-architecture --query DEB_HOST_MULTIARCH)
+libraries=$(cd "$work" && dpkg-shlibdeps -l"$system_libraries" -O root/usr/bin/{altair,altair-cli} | sed 's/^shlibs:Depends=//')
 cat >"$root/DEBIAN/control" <<EOF
 Package: altair
 Version: $version
