@@ -85,11 +85,16 @@ enum ElectionStart {
 
 impl ElectionStart {
     /// An impaired broker may not know the current leader. Its election can also wait behind a hung disk, and would depose
-    /// that leader when the disk recovers (I18).
-    fn select(term: u64, has_lost_leader: bool, is_impaired: bool) -> Self {
-        match (is_impaired, term, has_lost_leader) {
-            (false, 0, _) => Self::WithoutPreVote,
-            (false, _, true) => Self::PreVoteIgnoringLease,
+    /// that leader when the disk recovers (I18). Lost links alone are no reason to wait for the lease, because they impair
+    /// every survivor when half of the brokers fail.
+    fn select(term: u64, has_lost_leader: bool, state: ServiceState, has_storage_fault: bool) -> Self {
+        match (state, term) {
+            (ServiceState::Serving, 0) => Self::WithoutPreVote,
+            (ServiceState::Serving | ServiceState::Impaired, 1..)
+                if has_lost_leader && !has_storage_fault =>
+            {
+                Self::PreVoteIgnoringLease
+            }
             _ => Self::PreVoteAfterLease,
         }
     }
@@ -462,7 +467,9 @@ impl ElectionScheduler {
             return None;
         }
         let has_lost_leader = summary.leader.is_some() || election.old_leader.is_some();
-        let start = ElectionStart::select(summary.term, has_lost_leader, self.links.is_locally_impaired());
+        let has_storage_fault = self.links.identity().borrow().has_storage_fault();
+        let start =
+            ElectionStart::select(summary.term, has_lost_leader, self.links.local_state(), has_storage_fault);
         election.due = now
             + Duration::from_millis(
                 (RETRY_BACKOFF_MS << election.attempts.min(4)) + duration_ms + rank_delay_ms + jitter,
@@ -507,10 +514,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn impaired_broker_waits_for_the_lease_and_never_skips_the_pre_vote() {
-        for term in [0, 1] {
-            assert_eq!(ElectionStart::select(term, term > 0, true), ElectionStart::PreVoteAfterLease);
-            assert_ne!(ElectionStart::select(term, term > 0, false), ElectionStart::PreVoteAfterLease);
+    fn impaired_broker_never_skips_the_pre_vote_and_waits_for_the_lease_unless_it_has_only_lost_links() {
+        use ElectionStart::{PreVoteAfterLease, PreVoteIgnoringLease, WithoutPreVote};
+        for (state, has_storage_fault, expected) in [
+            (ServiceState::Serving, false, [WithoutPreVote, PreVoteIgnoringLease]),
+            (ServiceState::Impaired, false, [PreVoteAfterLease, PreVoteIgnoringLease]),
+            (ServiceState::Impaired, true, [PreVoteAfterLease; 2]),
+            (ServiceState::Demoted, false, [PreVoteAfterLease; 2]),
+        ] {
+            let starts = [0, 1].map(|term| ElectionStart::select(term, term > 0, state, has_storage_fault));
+            assert_eq!(starts, expected, "{state:?}");
         }
     }
 
