@@ -30,8 +30,8 @@ wc() {
   [ -z "$(sort received | uniq -d)" ]
 }
 sleep() {
-  # It waits for the thousand instead.
-  [ "$1" = 20 ] || command sleep "$@"
+  # `wc` waits for the thousand instead, but its input must exist even if the receiver has not started yet.
+  if [ "$1" = 20 ]; then touch received; else command sleep "$@"; fi
 }"#;
 /// Checks that run after the last block of the mirroring page. The group has read the first four records once.
 const MIRRORING_CHECKS: &str = r#"
