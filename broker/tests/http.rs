@@ -60,6 +60,7 @@ async fn broker_waiting_for_bootstrap_is_live_but_not_ready() {
         disk: std::sync::Arc::new(disk::faulty::FaultyDisk::without_crashes()),
         io: engine::runtime::disk_io(),
         disk_scheduler: engine::runtime::DiskScheduler::new(engine::runtime::disk_io()),
+        memory: Default::default(),
         net: std::sync::Arc::new(engine::runtime::TcpNet),
         clock: engine::runtime::Clock::system(),
         random: engine::runtime::Random::from_os().expect("OS RNG should be available"),

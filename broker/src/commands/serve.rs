@@ -15,8 +15,8 @@ use clap::Args;
 use disk::Disk;
 use disk::faulty::FaultyDisk;
 use engine::runtime::{
-    BrokerEventReporter, Clock, DiskScheduler, Env, FatalShutdown, Random, TaskScope, TcpNet, WalDriver,
-    WorkerStandbys, disk_io, memory_limit,
+    BrokerEventReporter, Clock, DiskScheduler, Env, FatalShutdown, MemoryBudget, Random, TaskScope, TcpNet,
+    WalDriver, WorkerStandbys, disk_io, memory_limit,
 };
 use rustix::process::{Resource, Rlimit, getrlimit, set_parent_process_death_signal, setrlimit};
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -117,6 +117,7 @@ async fn run_broker(loaded: LoadedConfig) -> anyhow::Result<()> {
         disk,
         io: disk_io(),
         disk_scheduler: DiskScheduler::new(disk_io()),
+        memory: MemoryBudget::new(memory_limit().bytes, config.limits.in_flight_bytes),
         net: Arc::new(TcpNet),
         clock: Clock::system(),
         random: Random::from_os().context("seeding the random number generator")?,

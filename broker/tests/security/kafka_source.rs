@@ -30,6 +30,7 @@ fn open(addresses: &[SocketAddr], login: Option<(&str, &str)>) -> Arc<dyn Source
         disk: Arc::new(disk::faulty::FaultyDisk::without_crashes()),
         io: disk_io(),
         disk_scheduler: engine::runtime::DiskScheduler::new(disk_io()),
+        memory: Default::default(),
         net: Arc::new(TcpNet),
         clock: Clock::system(),
         random: Random::from_seed(1),

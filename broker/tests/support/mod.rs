@@ -103,6 +103,7 @@ pub fn environment(disk: Arc<dyn disk::Disk>, clock: Clock, net: Arc<dyn engine:
         disk,
         io: disk_io(),
         disk_scheduler: engine::runtime::DiskScheduler::new(disk_io()),
+        memory: Default::default(),
         net,
         clock,
         random: Random::from_os().unwrap(),

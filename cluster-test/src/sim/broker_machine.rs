@@ -363,6 +363,7 @@ impl SimBrokerMachine {
         let env = Env {
             disk: Arc::new(self.disk.clone()),
             disk_scheduler: engine::runtime::DiskScheduler::new(scheduled_io),
+            memory: engine::runtime::MemoryBudget::new(512 << 20, 0),
             io,
             net: Arc::new(SimNet(self.firewall.clone())),
             clock: self.wall_clock(),

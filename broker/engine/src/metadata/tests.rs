@@ -104,6 +104,7 @@ async fn start_broker(root: &Path, options: TestBrokerOptions) -> TestBroker {
         disk: options.disk.clone(),
         io: crate::runtime::disk_io(),
         disk_scheduler: crate::runtime::DiskScheduler::new(crate::runtime::disk_io()),
+        memory: Default::default(),
         net: Arc::new(TcpNet),
         clock: Clock::system(),
         random: random.clone(),

@@ -31,7 +31,7 @@ use super::storage::{
     write_back,
 };
 use super::transaction::marker_writer;
-use crate::runtime::FileDescriptorBudget;
+use crate::runtime::{FileDescriptorBudget, MemoryBudget};
 
 /// Maximum number of concurrent leadership transfers during shutdown.
 const MAX_CONCURRENT_TRANSFERS: usize = 32;
@@ -162,6 +162,12 @@ impl PartitionManager {
     #[must_use]
     pub fn tail_cache_budget(&self) -> &TailCacheBudget {
         &self.0.tail_budget
+    }
+
+    /// Returns the broker's budget for requests, responses and queues.
+    #[must_use]
+    pub fn memory_budget(&self) -> &MemoryBudget {
+        &self.0.env.memory
     }
 
     /// The number of client connections for which the replicas and peers leave file descriptors.

@@ -16,6 +16,7 @@ mod fatal_shutdown;
 mod fd_limit;
 mod http_executor;
 mod liveness_checked_stream;
+mod memory_budget;
 mod net;
 mod openraft_async_runtime;
 mod openraft_queue_channel;
@@ -40,6 +41,7 @@ pub use fan_out_limiter::FanOutLimiter;
 pub use fatal_shutdown::{FatalShutdown, format_error_chain};
 pub use fd_limit::{FileDescriptorBudget, check_open_files, open_files_max, required_open_files};
 pub use http_executor::HttpExecutor;
+pub use memory_budget::{MemoryBudget, MemoryReservation, MemoryUse};
 pub use net::{BoxStream, Duplex, Listener, Net, TcpNet};
 pub use openraft_async_runtime::{RaftRuntime, RaftTaskError, RaftTaskHandle, set_raft_seed};
 pub use periodic_task::TaskInterval;
@@ -74,6 +76,8 @@ pub struct Env {
     pub io: disk::BlockingIoRunner,
     /// Runs the `disk` calls that move much data, and shares the disk among them and the WAL.
     pub disk_scheduler: DiskScheduler,
+    /// The budget for requests, responses and queues.
+    pub memory: MemoryBudget,
     /// The network.
     pub net: Arc<dyn Net>,
     /// The local wall clock. Used only as an input to cluster time.

@@ -131,6 +131,7 @@ pub(super) async fn start_with_store(
         disk: spec.disk.clone(),
         io: crate::runtime::disk_io(),
         disk_scheduler: crate::runtime::DiskScheduler::new(crate::runtime::disk_io()),
+        memory: Default::default(),
         net: spec.net.clone(),
         clock: Clock::system(),
         random: Random::from_os().unwrap(),

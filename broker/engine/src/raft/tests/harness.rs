@@ -69,6 +69,7 @@ pub(in crate::raft) fn test_env(net: Arc<dyn Net>, clock: Clock) -> Env {
         disk: Arc::new(disk::faulty::FaultyDisk::without_crashes()),
         io: crate::runtime::disk_io(),
         disk_scheduler: crate::runtime::DiskScheduler::new(crate::runtime::disk_io()),
+        memory: Default::default(),
         net,
         clock,
         random: Random::from_os().unwrap(),
