@@ -206,10 +206,21 @@ check_volumes() {
 
 define soak quick,full 'Brokers with 512 MiB under churn; full: their resource use levels off [SECONDS]'
 check_soak() {
+  if is_full; then set -- "${@:-3600}"; else set -- "${@:-5}" --smoke; fi
+  with_memory_limit soak "$@"
+}
+
+define memory quick,full 'Brokers with 512 MiB survive slow readers, failed jobs and large requests [INCIDENT...]'
+check_memory() {
+  if is_full; then set -- "$@" --full; fi
+  with_memory_limit incidents "$@"
+}
+
+# with_memory_limit SCRIPT ARGUMENT...: runs a script of cluster-test/soak, with a cgroup for each of three brokers.
+with_memory_limit() {
   local memory_limit=$((512 << 20)) parent
   use_binaries
   install_clients
-  if is_full; then set -- "${@:-3600}"; else set -- "${@:-5}" --smoke; fi
   # The brokers' cgroups are children of this script's cgroup, whose limits therefore still apply.
   parent=/sys/fs/cgroup/memory$(sed -n 's/^[0-9]*:memory://p' /proc/self/cgroup)
   if [ -e "$parent/memory.limit_in_bytes" ] && SOAK_CGROUP=$(mktemp -dq "$parent/altair-soak-XXXXXX"); then
@@ -228,5 +239,5 @@ run_soak() {
     mkdir /sys/fs/cgroup/memory
     echo "$1" | tee /sys/fs/cgroup/memory.max >/sys/fs/cgroup/memory/memory.limit_in_bytes
   fi
-  python cluster-test/soak/soak.py "$target/soak" "$bin" "${@:2}"
+  python "cluster-test/soak/$2.py" "$target/$2" "$bin" "${@:3}"
 }

@@ -18,7 +18,7 @@ MEMORY_LIMIT = 512 * MIB
 
 
 class LimitedCluster(Cluster):
-    """Runs in the namespaces and cgroups that `just check soak` prepares. Caches have default sizes."""
+    """Runs in the namespaces and cgroups that `just check soak` or `memory` prepares. Caches have default sizes."""
 
     def __init__(self, bin_dir: Path, directory: Path, logs: Path) -> None:
         """Prepare a cluster without starting a broker."""
@@ -105,8 +105,15 @@ class LimitedCluster(Cluster):
                     status = Path(parent, name).stat()
                     blocks_by_inode[status.st_ino] = status.st_blocks
         memory_kib = sum(self.process_counter(broker, "status", name) for name in ("RssAnon", "VmSwap"))
+        components = {
+            name.split('"')[1] + "_mib": float(value) / MIB
+            for name, value in series.items()
+            if name.startswith("altair_memory_component_bytes{")
+        }
         return {
             **files_by_kind,
+            **components,
+            "explained_mib": sum(components.values()),
             "memory_mib": memory_kib / 1024,
             "peak_memory_mib": peak / MIB,
             "open_files": len(os.listdir(self.process_file(broker, "fd"))),
@@ -114,10 +121,6 @@ class LimitedCluster(Cluster):
             "disk_mib": sum(blocks_by_inode.values()) * 512 / MIB,
             "metric_series": len(series),
             "cpu_secs": self.cpu_secs(broker),
-        } | {
-            name.split('"')[1] + "_mib": float(value) / MIB
-            for name, value in series.items()
-            if name.startswith("altair_memory_component_bytes{")
         }
 
     def restart(self, broker: int) -> dict[str, float]:
