@@ -23,7 +23,7 @@ from confluent_kafka import Consumer, Producer
 import large_requests
 import slow_readers
 from churn import KAFKA
-from harness.cluster import BROKERS, Document
+from harness.cluster import BROKERS, SLOW_FAILURE_DETECTION, Document
 from harness.report import reporting_failure
 from harness.wait import RETRY_TIMEOUT_SECS, eventually, require, wait_until
 from large_requests import LargeRequests
@@ -253,6 +253,7 @@ def main() -> None:
     with ExitStack() as cleanup:
         directory = Path(cleanup.enter_context(tempfile.TemporaryDirectory(dir=logs.parent)))
         cluster = LimitedCluster(arguments.bin_dir.resolve(), directory, logs)
+        cluster.settings = SLOW_FAILURE_DETECTION | {"node.worker_threads": "2"}
         cleanup.callback(cluster.kill, *BROKERS)
         cluster.start(*BROKERS)
         eventually(cluster.require_health)

@@ -350,7 +350,7 @@ impl ClientAcceptor {
             tokio::select! {
                 () = handler.serve(AdmittedClientConnection { stream, peer_addr, listener, admission, tasks, tls_info }) => {}
                 () = revoked.cancelled() => {
-                    tracing::debug!(listener, from = %peer_addr, "closed connection for its credentials or its file descriptor");
+                    tracing::debug!(listener, from = %peer_addr, "closed connection for its credentials, its file descriptor or its unread responses");
                 }
             }
         });

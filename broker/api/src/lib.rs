@@ -56,9 +56,8 @@ pub use access::auth::sso_session::MAX_SSO_COOKIE_BYTES;
 pub use access::auth::user_transfer::{ImportUsersRequest, UserExport, UserImportResult};
 pub use access::claims::ClaimPage;
 pub use access::connection_auth::ConnectionAuth;
-pub use access::connection_limits::{
-    ConnectionLimiter, ConnectionPermit, InFlightLimiter, InFlightRequestPermit,
-};
+pub use access::connection_limits::{ConnectionLimiter, ConnectionPermit};
+pub use access::in_flight_limits::{InFlightLimiter, InFlightRequestPermit, wait_for_request_capacity};
 pub use access::operation_permissions::Operation;
 pub use access::quota_usage::ThrottleDelay;
 pub use access::quotas::QuotaUpdate;
@@ -66,6 +65,7 @@ pub use access::request_context::{
     AuthMethod, AuthenticatedUser, InvalidTraceParent, PartitionRoutingScope, Principal, RequestContext,
     TraceParent,
 };
+pub use access::response_memory::{ResponseMemory, ResponseReservation};
 pub use access::set_by::ResourceUsers;
 pub use access::tracing_spans::{
     ActiveSpan, CompletedSpan, SpanAttributes, SpanOperation, SpanRecorder, TRACEPARENT, TRACESTATE,

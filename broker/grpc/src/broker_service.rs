@@ -18,10 +18,11 @@ use wire::record::split_batches;
 use super::convert::fetch::FetchResponseByteBudget;
 use super::request_context::{idempotency_key, request_context};
 use super::shared_service_impl::calls;
+use super::stream_framing::{MessageReader, UnframedBody, stream_response};
 use super::{convert, produce_stream};
 use api::{
     Api, DEFAULT_METADATA_TIMEOUT, FetchRequest, GapSkippingFetch, Isolation, PartitionFetchRequest,
-    PartitionFetchResult, ProduceRequest, RequestContext, parse_filter,
+    PartitionFetchResult, ProduceRequest, RequestContext, ResponseMemory, parse_filter,
 };
 
 /// Response size limit if the client sets none. Most gRPC clients reject messages larger than 4 MiB by
@@ -99,7 +100,12 @@ calls! {
         request: Request<Streaming<pb::ProduceRequest>>,
     ) -> Result<Response<Self::ProduceStreamStream>, Status> {
         let context = request_context(&request, Duration::ZERO);
-        let (pump, responses) = produce_stream::open(self.api.clone(), context, request.into_inner());
+        let extensions = request.extensions();
+        let (Some(body), Some(in_flight)) = (extensions.get::<UnframedBody>(), extensions.get().cloned()) else {
+            return Err(Status::internal("the call has bypassed the middleware"));
+        };
+        let requests = MessageReader::new(body.take(), in_flight, self.max_message_bytes).into_stream();
+        let (pump, responses) = produce_stream::open(self.api.clone(), context, requests);
         self.tasks.spawn("produce-stream", pump);
         Ok(Response::new(responses))
     }
@@ -133,7 +139,7 @@ calls! {
             let should_continue = session.advance(&response);
             Some((Ok(response), should_continue.then_some((session, context))))
         });
-        Ok(Response::new(Box::pin(responses)))
+        Ok(stream_response(responses))
     }
 
     async fn init_producer(
@@ -207,7 +213,10 @@ impl FetchSession {
             let offsets: Vec<Offset> = request.items.iter().map(|item| item.offset).collect();
             let fetched = self.api.records.fetch(context, request).await?;
             let retry_until = fetch.advance(&fetched);
-            let mut partitions = self.partitions_to_proto(fetched, offsets);
+            // Decoded records can be much larger than their batches.
+            let allowance =
+                context.response_memory.as_ref().map_or(usize::MAX, ResponseMemory::decoded_allowance);
+            let mut partitions = self.partitions_to_proto(fetched, offsets, self.max_bytes.min(allowance));
             if handles_gaps || Instant::now() >= retry_until || !partitions.iter().all(is_empty) {
                 partitions.rotate_right(self.first_index);
                 return Ok(pb::FetchResponse { partitions });
@@ -220,8 +229,9 @@ impl FetchSession {
         &self,
         fetched: Vec<PartitionFetchResult>,
         offsets: Vec<Offset>,
+        max_bytes: usize,
     ) -> Vec<pb::PartitionFetched> {
-        let mut budget = FetchResponseByteBudget::new(self.max_bytes);
+        let mut budget = FetchResponseByteBudget::new(max_bytes);
         let to_proto = |(fetched, offset)| {
             convert::fetch::partition_to_proto(
                 fetched,

@@ -2,6 +2,7 @@
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
+use prost::Message as _;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
@@ -17,12 +18,12 @@ use super::convert::keys::{
 };
 use super::request_context::request_context;
 use super::shared_service_impl::GrpcService;
-use api::{Api, InFlightLimiter, InFlightRequestPermit, RequestContext};
+use api::{Api, InFlightLimiter, InFlightRequestPermit, RequestContext, ResponseMemory, ResponseReservation};
 
 const MAX_OPERATIONS: usize = 100;
 
-/// A result, which counts as an in-flight request until it is sent.
-type UnsentResult = (pb::KeyOperationResult, Option<InFlightRequestPermit>);
+/// A result, which counts as an in-flight request and holds its memory until it is sent.
+type UnsentResult = (pb::KeyOperationResult, (Option<InFlightRequestPermit>, Option<ResponseReservation>));
 
 #[warn(clippy::missing_trait_methods)]
 #[tonic::async_trait]
@@ -64,12 +65,16 @@ async fn run_operations(
         // The permit of the call covers the first operation.
         let admitted = limiter.as_ref().filter(|_| index > 0).map(InFlightLimiter::begin).transpose();
         running.push(async move {
+            let response_memory = context.response_memory.as_ref().map(ResponseMemory::for_next_request);
+            let context = RequestContext { response_memory, ..context.clone() };
             let (outcome, permit) = match admitted {
-                Ok(permit) => (run_operation(api, context, operation).await, permit),
+                Ok(permit) => (run_operation(api, &context, operation).await, permit),
                 Err(error) => (Err(error), None),
             };
             let outcome = Some(outcome.unwrap_or_else(|error| Outcome::Error(error.into())));
-            (pb::KeyOperationResult { index, outcome }, permit)
+            let result = pb::KeyOperationResult { index, outcome };
+            let memory = context.response_memory.and_then(|memory| memory.take(result.encoded_len()));
+            (result, (permit, memory))
         });
     }
     let send_results = async {

@@ -9,6 +9,7 @@ mod convert;
 mod crons;
 mod deadline;
 mod excess_connection;
+mod flow_control_windows;
 mod groups;
 mod key_batches;
 mod key_listing;
@@ -25,6 +26,7 @@ mod scrubs;
 mod security;
 mod server;
 mod shared_service_impl;
+mod stream_framing;
 mod transactions;
 
 pub use config::GrpcConfig;

@@ -22,9 +22,10 @@ use wire::error_code::ErrorCode;
 use super::deadline::call_timeout;
 use super::excess_connection::ExcessConnection;
 use super::request_context::{ClientAddress, LISTENER, client_id};
+use super::stream_framing::UnframedBody;
 use api::{
-    Api, ConnectionAuth, ConnectionTlsInfo, InFlightLimiter, InFlightRequestPermit, PresentedCredentials,
-    Principal,
+    Api, ConnectionAuth, ConnectionPermit, ConnectionTlsInfo, InFlightLimiter, InFlightRequestPermit,
+    PresentedCredentials, Principal, ResponseMemory,
 };
 
 /// Maximum time until the response to any RPC starts. The longest wait that a client may request is 60 s.
@@ -33,10 +34,10 @@ const MAX_CALL_TIMEOUT: Duration = Duration::from_secs(150);
 /// The `grpc-status` header value for an unknown RPC.
 const UNIMPLEMENTED: &str = "12";
 
-/// Client-streaming RPCs. They account for the bytes of each message themselves as they read it from the
-/// stream.
-const CLIENT_STREAMING_RPCS: [&str; 3] = [
-    "/altair.v1.Broker/ProduceStream",
+/// This RPC reads its messages itself, and accounts for the bytes of each.
+const PRODUCE_STREAM_RPC: &str = "/altair.v1.Broker/ProduceStream";
+/// Client-streaming RPCs, whose bytes would add up for as long as the stream is open.
+const REFLECTION_RPCS: [&str; 2] = [
     "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
     "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo",
 ];
@@ -49,6 +50,7 @@ const KEY_BATCH_RPC: &str = "/altair.v1.KeyBatches/RunKeyBatch";
 pub(super) struct AuthAndLimitsMiddleware {
     services: Routes,
     in_flight: InFlightLimiter,
+    responses: ResponseMemory,
     caller: ConnectionAuthContext,
     excess: Option<ExcessConnection>,
 }
@@ -95,11 +97,17 @@ pub(super) struct BusyConnectionMarker;
 impl AuthAndLimitsMiddleware {
     pub(super) fn new(
         services: Routes,
-        in_flight: InFlightLimiter,
+        admission: &ConnectionPermit,
         caller: ConnectionAuthContext,
         excess: Option<ExcessConnection>,
     ) -> Self {
-        Self { services, in_flight, caller, excess }
+        Self {
+            services,
+            in_flight: admission.in_flight(),
+            responses: admission.response_memory(),
+            caller,
+            excess,
+        }
     }
 }
 
@@ -129,10 +137,16 @@ impl Service<http::Request<hyper::body::Incoming>> for AuthAndLimitsMiddleware {
         if is_busy {
             request.extensions_mut().insert(BusyConnectionMarker);
         }
-        if request.uri().path() == KEY_BATCH_RPC {
+        if matches!(request.uri().path(), KEY_BATCH_RPC | PRODUCE_STREAM_RPC) {
             request.extensions_mut().insert(self.in_flight.clone());
         }
-        let counted = if CLIENT_STREAMING_RPCS.contains(&request.uri().path()) {
+        let memory = self.responses.for_next_request();
+        request.extensions_mut().insert(memory.clone());
+        let counted = if request.uri().path() == PRODUCE_STREAM_RPC {
+            let body = UnframedBody::new(std::mem::take(request.body_mut()));
+            request.extensions_mut().insert(body);
+            request
+        } else if REFLECTION_RPCS.contains(&request.uri().path()) {
             request
         } else {
             request.map(|body| count_bytes(body, guard.clone()))
@@ -171,7 +185,10 @@ impl Service<http::Request<hyper::body::Incoming>> for AuthAndLimitsMiddleware {
                             .headers_mut()
                             .insert(wire::headers::IMPAIRED_BROKER, http::HeaderValue::from_static("true"));
                     }
-                    Ok(response.map(|body| attach_guard(body, guard)))
+                    if let Some(body) = response.extensions_mut().remove::<UnframedBody>() {
+                        *response.body_mut() = body.take();
+                    }
+                    Ok(response.map(|body| attach_guard(body, guard, memory)))
                 }
                 Err(_elapsed) => {
                     let message = format!("the request timed out after {} ms", timeout.as_millis());
@@ -197,15 +214,15 @@ fn count_bytes(body: Body, guard: Arc<InFlightRequestPermit>) -> Body {
     Body::new(StreamBody::new(frames))
 }
 
-/// Keeps the request counted as in flight until its response is fully sent. An empty body must stay empty,
-/// because most gRPC clients only read an error from headers that also end the stream.
-fn attach_guard(body: Body, guard: Arc<InFlightRequestPermit>) -> Body {
+/// Keeps the request counted as in flight until its response is fully sent, and charges each message until it is sent.
+/// An empty body must stay empty, because most gRPC clients only read an error from headers that also end the stream.
+fn attach_guard(body: Body, guard: Arc<InFlightRequestPermit>, memory: ResponseMemory) -> Body {
     if body.is_end_stream() {
         return body;
     }
     let frames = BodyStream::new(body).map(move |frame| {
         let _held = &guard;
-        frame
+        frame.map(|frame| frame.map_data(|message| memory.attach(message)))
     });
     Body::new(StreamBody::new(frames))
 }

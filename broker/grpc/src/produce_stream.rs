@@ -8,18 +8,18 @@
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use futures::stream::FuturesUnordered;
+use futures::stream::{BoxStream, FuturesUnordered};
 use futures::{FutureExt as _, Stream, StreamExt as _};
 use prost::Message as _;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
-use tonic::{Status, Streaming};
+use tonic::Status;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::pb;
 
 use super::convert;
-use api::{Api, RequestContext};
+use api::{Api, InFlightRequestPermit, RequestContext};
 
 /// Maximum number of in-flight requests per stream.
 const MAX_IN_FLIGHT_REQUESTS: usize = 64;
@@ -43,6 +43,9 @@ pub(super) fn produce_timeout(timeout_ms: u32) -> Duration {
 /// The response to a request, and the request's size in bytes.
 type ProduceResponseWithSize = (pb::ProduceResponse, usize);
 
+/// The client's requests, each with its charge to the memory budget.
+type ProduceRequestStream = BoxStream<'static, Result<(pb::ProduceRequest, InFlightRequestPermit), Status>>;
+
 /// The stream of responses sent to the client.
 pub(super) type ProduceResponseStream =
     std::pin::Pin<Box<dyn Stream<Item = Result<pb::ProduceResponse, Status>> + Send>>;
@@ -51,7 +54,7 @@ pub(super) type ProduceResponseStream =
 pub(super) fn open(
     api: Api,
     caller: RequestContext,
-    requests: Streaming<pb::ProduceRequest>,
+    requests: ProduceRequestStream,
 ) -> (impl Future<Output = ()> + Send, ProduceResponseStream) {
     let (sender, receiver) = mpsc::channel(MAX_BUFFERED_RESPONSES);
     (
@@ -63,7 +66,7 @@ pub(super) fn open(
 async fn process_requests(
     api: Api,
     caller: RequestContext,
-    mut requests: Streaming<pb::ProduceRequest>,
+    mut requests: ProduceRequestStream,
     responses: mpsc::Sender<Result<pb::ProduceResponse, Status>>,
 ) {
     let mut in_flight: FuturesUnordered<BoxFuture<'static, ProduceResponseWithSize>> =
@@ -86,10 +89,10 @@ async fn process_requests(
                 }
             }
             request = requests.next(), if has_capacity => match request {
-                Some(Ok(request)) => {
+                Some(Ok((request, permit))) => {
                     let size = request.encoded_len();
                     in_flight_bytes = in_flight_bytes.saturating_add(size);
-                    in_flight.push(submit(&api, &caller, request, size));
+                    in_flight.push(submit(&api, &caller, request, (size, permit)));
                 }
                 Some(Err(status)) => {
                     // The request stream failed. Still try to send the responses to in-flight requests.
@@ -109,7 +112,7 @@ fn submit(
     api: &Api,
     caller: &RequestContext,
     request: pb::ProduceRequest,
-    size: usize,
+    (size, permit): (usize, InFlightRequestPermit),
 ) -> BoxFuture<'static, ProduceResponseWithSize> {
     let correlation_id = request.correlation_id;
     let context = caller.with_deadline(Instant::now() + produce_timeout(request.timeout_ms));
@@ -136,6 +139,7 @@ fn submit(
             }
             Err(error) => error_results(partitions, &error),
         };
+        drop(permit);
         (pb::ProduceResponse { correlation_id, results }, size)
     }
     .boxed();

@@ -18,6 +18,7 @@ use super::middleware::BusyConnectionMarker;
 use super::receive_flow_control::StreamUnsettledRecords;
 use super::request_context::request_context;
 use super::shared_service_impl::calls;
+use super::stream_framing::stream_response;
 use api::{
     Api, DEFAULT_METADATA_TIMEOUT, DeleteQueueRequest, ListQueuesRequest, ListScheduledRecordsQuery,
     PauseQueueRequest, QueuePartitionDescription, ReceiveRequest, RequestContext, RotateSecretRequest,
@@ -210,7 +211,7 @@ calls! {
                 Err(error) => Some((Err(error.into()), None)),
             }
         });
-        Ok(Response::new(Box::pin(records)))
+        Ok(stream_response(records))
     }
 
     async fn settle(

@@ -46,6 +46,7 @@ pub(super) fn request_context<T>(request: &Request<T>, timeout: Duration) -> Req
         required_owner: metadata
             .get("altair-if-owner")
             .map(|owner| owner.to_str().unwrap_or_default().into()),
+        response_memory: request.extensions().get().cloned(),
     }
 }
 

@@ -35,24 +35,19 @@ use wire::pb::transactions_server::TransactionsServer;
 
 use super::config::GrpcConfig;
 use super::excess_connection::ExcessConnection;
+use super::flow_control_windows::WindowPool;
 use super::middleware::{AuthAndLimitsMiddleware, ConnectionAuthContext};
 use super::receive_flow_control::UnsettledLeaseRegistry;
 use super::shared_service_impl::GrpcService;
 use api::{AdmittedClientConnection, Api, ConnectionHandler, FrontendStartError, UnboundFrontend};
 use engine::config::LimitsConfig;
-use engine::runtime::{HttpExecutor, TaskInterval, TaskScope};
+use engine::runtime::{HttpExecutor, TaskInterval, TaskScope, memory_limit};
 
 /// Maximum number of concurrent streams per connection. Requests beyond `limits.in_flight_requests` are
 /// rejected with a hint; streams beyond this limit wait in the client.
 const MAX_CONCURRENT_STREAMS: u32 = 256;
 /// Maximum size of a request's headers. OIDC tokens can be as large as 32 KiB.
 const HEADER_BYTES_MAX: u32 = 64 * 1024;
-/// HTTP/2 flow control windows per stream and per connection. The default of 64 KiB reduces throughput by a
-/// quarter.
-const STREAM_WINDOW_BYTES: u32 = 4 << 20;
-const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
-/// Maximum size of a frame from the client. With the default of 16 KiB, each frame costs two socket reads.
-const FRAME_BYTES_MAX: u32 = 1 << 20;
 /// With these keepalive settings, a dead peer is detected within 30 seconds.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(20);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -68,7 +63,11 @@ pub fn frontend(config: &GrpcConfig, limits: &LimitsConfig) -> UnboundFrontend {
     let max_message_bytes = usize::try_from(limits.message_bytes).unwrap_or(usize::MAX);
     UnboundFrontend::new("grpc", config.addr, move |api, tasks| {
         let services = build_services(api, max_message_bytes, tasks)?;
-        Ok(Arc::new(GrpcServer { services, api: api.clone() }))
+        Ok(Arc::new(GrpcServer {
+            services,
+            api: api.clone(),
+            windows: WindowPool::new(memory_limit().fraction(16, usize::MAX)),
+        }))
     })
     .advertise(&config.advertise)
 }
@@ -82,6 +81,7 @@ fn build_services(
     let service = Arc::new(GrpcService {
         api: api.clone(),
         tasks: tasks.clone(),
+        max_message_bytes,
         deliveries: UnsettledLeaseRegistry::default(),
     });
     // A macro is needed because the generated servers have these methods but share no trait for them.
@@ -132,6 +132,7 @@ fn build_services(
 struct GrpcServer {
     services: Routes,
     api: Api,
+    windows: WindowPool,
 }
 
 impl ConnectionHandler for GrpcServer {
@@ -144,12 +145,12 @@ impl ConnectionHandler for GrpcServer {
     }
 
     fn serve(&self, client: AdmittedClientConnection) -> BoxFuture<'static, ()> {
-        serve_connection(self.services.clone(), self.api.clone(), client).boxed()
+        serve_connection(self.services.clone(), self.api.clone(), self.windows.clone(), client).boxed()
     }
 }
 
 /// Serves requests until the client disconnects. On shutdown, finishes the in-flight requests first.
-async fn serve_connection(services: Routes, api: Api, client: AdmittedClientConnection) {
+async fn serve_connection(services: Routes, api: Api, windows: WindowPool, client: AdmittedClientConnection) {
     let AdmittedClientConnection { mut stream, peer_addr: from, admission, tasks, tls_info: safety, .. } =
         client;
     let (stop, mut preface) = (tasks.token(), [0; PREFACE_BYTES]);
@@ -178,16 +179,17 @@ async fn serve_connection(services: Routes, api: Api, client: AdmittedClientConn
         .rejection()
         .map(|error| ExcessConnection { rejection: error.clone(), close: Arc::default() });
     let expired = ExcessConnection::expired(excess.clone());
-    let service = AuthAndLimitsMiddleware::new(services, admission.in_flight(), caller, excess);
+    let service = AuthAndLimitsMiddleware::new(services, &admission, caller, excess);
+    let window = windows.take();
     let connection = http2::Builder::new(HttpExecutor::new(tasks, "grpc-call"))
         .timer(TokioTimer::new())
         .max_concurrent_streams(MAX_CONCURRENT_STREAMS)
         // By default, the connection is closed when more than 20 calls are cancelled before the broker accepts them.
         .max_pending_accept_reset_streams(MAX_CONCURRENT_STREAMS as usize)
         .max_header_list_size(HEADER_BYTES_MAX)
-        .initial_stream_window_size(STREAM_WINDOW_BYTES)
-        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-        .max_frame_size(FRAME_BYTES_MAX)
+        .initial_stream_window_size(window.stream_bytes())
+        .initial_connection_window_size(window.connection_bytes())
+        .max_frame_size(window.frame_bytes())
         .keep_alive_interval(KEEPALIVE_INTERVAL)
         .keep_alive_timeout(KEEPALIVE_TIMEOUT)
         .serve_connection(stream, TowerToHyperService::new(service));

@@ -10,6 +10,8 @@ use super::receive_flow_control::UnsettledLeaseRegistry;
 pub(super) struct GrpcService {
     pub(super) api: Api,
     pub(super) tasks: TaskScope,
+    /// `limits.message_bytes`.
+    pub(super) max_message_bytes: usize,
     pub(super) deliveries: UnsettledLeaseRegistry,
 }
 

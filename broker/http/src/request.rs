@@ -40,6 +40,8 @@ pub(super) struct HttpConnection {
     pub(super) peer_addr: SocketAddr,
     /// The connection's slot under the connection limits.
     pub(super) admission: ConnectionPermit,
+    /// Shared by all requests, because HTTP/1.1 serves one at a time.
+    pub(super) response_memory: api::ResponseMemory,
     pub(super) timeouts: ConnectionTimeoutTracker,
     pub(super) stream: MonitoredClientStream,
     pub(super) tasks: TaskScope,

@@ -1,18 +1,19 @@
 //! The HTTP/1.1 server, which serves each connection within size and time limits.
 
 use std::convert::Infallible;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
-use api::{AdmittedClientConnection, ConnectionHandler, UnboundFrontend};
+use api::{AdmittedClientConnection, ConnectionHandler, ResponseMemory, UnboundFrontend};
 use bytes::Bytes;
 use engine::config::LimitsConfig;
 use engine::runtime::BoxStream;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use http::StatusCode;
-use http_body_util::BodyExt as _;
+use hyper::body::{Body, Frame, SizeHint};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -26,7 +27,7 @@ use super::config::HttpConfig;
 use super::connection_timeouts::{ConnectionTimeoutTracker, TimeoutReason};
 use super::monitored_stream::MonitoredClientStream;
 use super::request::HttpConnection;
-use super::response::{ResponseBody, with_connection_close};
+use super::response::{ResponseBody, ResponseBodyStreamError, with_connection_close};
 use super::router::{Route, Router};
 use super::{monitoring_routes, problem_json, rest, schema_registry, web_console};
 
@@ -104,13 +105,41 @@ impl Drop for ConnectionInUseGuard {
     }
 }
 
-/// Wraps `body` so that `guard` stays alive until the whole body has been sent.
-fn attach_guard(body: ResponseBody, guard: impl Send + 'static) -> ResponseBody {
-    let keep_guard = move |error| {
-        let _guard = &guard;
-        error
-    };
-    body.map_err(keep_guard).boxed_unsync()
+/// A response body whose chunks are charged to the memory budget until they are sent.
+struct ChargedBody<G> {
+    body: ResponseBody,
+    memory: ResponseMemory,
+    /// Stays alive until the whole body has been sent.
+    _guard: G,
+}
+
+impl<G: Unpin> Body for ChargedBody<G> {
+    type Data = Bytes;
+    type Error = ResponseBodyStreamError;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
+        Pin::new(&mut self.body)
+            .poll_frame(cx)
+            .map_ok(|frame| frame.map_data(|chunk| self.memory.attach(chunk)))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}
+
+impl<G> Drop for ChargedBody<G> {
+    fn drop(&mut self) {
+        // An empty body, or the response to HEAD, has no chunk that would replace the charge of its records.
+        drop(self.memory.take(0));
+    }
 }
 
 async fn serve_connection(router: Arc<Router>, client: AdmittedClientConnection) {
@@ -120,6 +149,7 @@ async fn serve_connection(router: Arc<Router>, client: AdmittedClientConnection)
     let stream = TokioIo::new(shared_stream.clone());
     let state = Arc::new(HttpConnection {
         peer_addr: from,
+        response_memory: admission.response_memory(),
         admission,
         timeouts,
         stream: shared_stream,
@@ -145,8 +175,9 @@ async fn serve_connection(router: Arc<Router>, client: AdmittedClientConnection)
             }
             // The request is finished once its whole body has been sent. An upgraded connection stays
             // associated with the user who requested the upgrade.
+            let memory = state.response_memory.clone();
             let guard = (request_guard, stays_http.then(|| ConnectionInUseGuard(state)));
-            Ok::<_, Infallible>(response.map(|body| attach_guard(body, guard)))
+            Ok::<_, Infallible>(response.map(|body| ChargedBody { body, memory, _guard: guard }))
         }
     });
     let connection = http1::Builder::new()

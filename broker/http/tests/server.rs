@@ -31,6 +31,7 @@ async fn start_server(routes: Vec<Route>, limits: LimitsConfig) -> RunningFronte
         &limits,
         &SecurityConfig::default(),
         ApiMetrics::new(&mut Registry::default()),
+        &Default::default(),
     );
     let tasks = TaskScope::root(FatalShutdown::new());
     RunningFrontend::start("http", listener, Arc::new(HttpServer::new(routes)), None, connections, tasks)

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{io, iter};
 
-use api::{AdmittedClientConnection, Api, InFlightRequestPermit, Principal, RequestContext};
+use api::{AdmittedClientConnection, Api, InFlightRequestPermit, Principal, RequestContext, ResponseMemory};
 use bytes::{Buf as _, Bytes};
 use engine::group::NAME_BYTES_MAX;
 use engine::runtime::BoxStream;
@@ -51,7 +51,7 @@ pub(crate) async fn serve(api: Api, settings: Arc<KafkaListenerState>, client: A
     let _tracked = api.track_kafka_connection();
     let session =
         Arc::new(KafkaConnectionSession::new(listener, peer_addr, tls_info, admission.connection().clone()));
-    let connection = KafkaConnection { api, settings, session };
+    let connection = KafkaConnection { api, settings, session, response_memory: admission.response_memory() };
     let (reader, writer) = tokio::io::split(stream);
     let frames = FrameReader::new(reader, admission.in_flight());
     let serve = async {
@@ -91,6 +91,8 @@ struct KafkaConnection {
     api: Api,
     settings: Arc<KafkaListenerState>,
     session: Arc<KafkaConnectionSession>,
+    /// Shared by all requests, because only produce requests run concurrently, and they read no records.
+    response_memory: ResponseMemory,
 }
 
 impl KafkaConnection {
@@ -108,6 +110,7 @@ impl KafkaConnection {
         let mut cancelled = pin!(shutdown.cancelled());
         let mut context = RequestContext {
             host: Some(self.session.peer_addr.ip()),
+            response_memory: Some(self.response_memory.clone()),
             ..RequestContext::anonymous(self.session.listener, Instant::now())
         };
         let mut in_flight = InFlightRequests::new();
@@ -155,8 +158,11 @@ impl KafkaConnection {
                     let (responses, guards): (Vec<_>, Vec<_>) =
                         iter::from_fn(|| in_flight.pop_completed()).unzip();
                     responses.iter().for_each(|_| self.session.order.complete_request());
-                    send_responses(responses, &mut writer).await?;
+                    let memory = self.response_memory.take(responses.iter().map(response_len).sum());
+                    // A client that reads slowly must not hold the budget for requests.
                     drop(guards);
+                    send_responses(responses, &mut writer).await?;
+                    drop(memory);
                     frames.on_response_sent();
                 }
                 frame = frames.next(has_in_flight), if can_read => match frame? {
@@ -243,6 +249,13 @@ impl KafkaConnection {
         context.principal = self.session.principal();
         context.throttle_delay = Some(Arc::default());
         context.deadline = Instant::now() + DEFAULT_REQUEST_TIMEOUT;
+    }
+}
+
+fn response_len(response: &ResponseAction) -> usize {
+    match response {
+        ResponseAction::Send(chunks) | ResponseAction::SendAndClose(chunks) => total_len(chunks),
+        ResponseAction::NoResponse | ResponseAction::Close(_) => 0,
     }
 }
 

@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 use std::pin::Pin;
 use std::time::Duration;
 
-use api::{InFlightLimiter, InFlightRequestPermit};
+use api::{InFlightLimiter, InFlightRequestPermit, wait_for_request_capacity};
 use bytes::{Buf as _, Bytes, BytesMut};
 use engine::runtime::BoxStream;
 use tokio::io::{AsyncReadExt as _, ReadHalf};
@@ -25,9 +25,6 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 /// `FRAME_TIMEOUT`.
 const READ_STALL_TIMEOUT: Duration = Duration::from_secs(30);
 const FRAME_TIMEOUT: Duration = Duration::from_secs(5 * 60);
-/// How long a request waits for capacity when the in-flight budget is exhausted, and how often it retries.
-const CAPACITY_TIMEOUT: Duration = Duration::from_secs(30);
-const CAPACITY_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Limits on the initial buffer allocation and on the initial reservation from the shared in-flight budget,
 /// regardless of the length that a request declares.
 const MAX_INITIAL_BUFFER_BYTES: usize = 1 << 20;
@@ -40,7 +37,7 @@ const FIRST_READ_BYTES: usize = 4 << 10;
 pub(crate) struct RequestFrame {
     /// The request without its length prefix.
     pub(crate) bytes: Bytes,
-    /// Held until the response has been written.
+    /// Held until the response is ready.
     pub(crate) guard: InFlightRequestPermit,
 }
 
@@ -122,7 +119,12 @@ impl FrameReader {
                     && let Some(PartialFrame { guard, .. }) = self.partial.take()
                 {
                     self.buffer.advance(PREFIX_BYTES);
-                    return Ok(Some(RequestFrame { bytes: self.buffer.split_to(length).freeze(), guard }));
+                    let bytes = self.buffer.split_to(length).freeze();
+                    if length > INITIAL_RESERVATION_BYTES && self.buffer.len() < INITIAL_RESERVATION_BYTES {
+                        // Otherwise an idle connection would keep the allocation of its largest request.
+                        self.buffer = BytesMut::from(&self.buffer[..]);
+                    }
+                    return Ok(Some(RequestFrame { bytes, guard }));
                 }
                 let missing = (PREFIX_BYTES + length).saturating_sub(self.buffer.len());
                 self.buffer.reserve(missing.min(MAX_INITIAL_BUFFER_BYTES.max(self.buffer.len())));
@@ -197,14 +199,6 @@ impl FrameReader {
     }
 }
 
-/// Retries `reserve` until it succeeds or [`CAPACITY_TIMEOUT`] elapses.
-async fn wait_for_capacity<T>(mut reserve: impl FnMut() -> Result<T, ApiError>) -> io::Result<T> {
-    let deadline = Instant::now() + CAPACITY_TIMEOUT;
-    loop {
-        match reserve() {
-            Ok(reservation) => return Ok(reservation),
-            Err(error) if Instant::now() >= deadline => return Err(io::Error::other(format!("{error:#}"))),
-            Err(_) => sleep(CAPACITY_POLL_INTERVAL).await,
-        }
-    }
+async fn wait_for_capacity<T>(reserve: impl FnMut() -> Result<T, ApiError>) -> io::Result<T> {
+    wait_for_request_capacity(reserve).await.map_err(|error| io::Error::other(format!("{error:#}")))
 }

@@ -186,8 +186,8 @@ impl ConnectionAuth {
         client
     }
 
-    /// A token that is cancelled when the connection must close, because its credentials are no longer valid or
-    /// a replica needs its file descriptor.
+    /// A token that is cancelled when the connection must close, because its credentials are no longer valid, a
+    /// replica needs its file descriptor, or other clients need the memory of its unread responses.
     #[must_use]
     pub fn revocation_token(&self) -> CancellationToken {
         self.revoked.clone()

@@ -1,27 +1,23 @@
-//! Limits on client connections (in total and per address) and on in-flight requests and bytes.
+//! Limits on client connections, in total and per address.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use engine::config::{LimitsConfig, SecurityConfig};
 use engine::partition::PartitionManager;
-use engine::runtime::memory_limit;
+use engine::runtime::MemoryBudget;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
 use crate::access::connection_auth::{ConnectionAuth, OpenConnectionRegistry};
+use crate::access::in_flight_limits::{BrokerRequestLimits, InFlightLimiter, RETRY_AFTER_MS};
+use crate::access::response_memory::{ResponseLimiter, ResponseMemory};
 use crate::metrics::{ALL_CONNECTIONS, ApiMetrics, CONNECTIONS_BEFORE_LOGIN, CONNECTIONS_PER_ADDRESS};
 
-/// Retry delay reported to a rejected client.
-const RETRY_AFTER_MS: u32 = 100;
 /// The client that has caused a limit must not also use up the connections that are served above it.
 const MAX_ABOVE_LIMIT_PER_ADDRESS: usize = 8;
-/// Maximum in-flight request bytes across all connections. With less than 4 GiB of memory, the limit is an
-/// eighth of the memory instead. This is twice the amount that may be queued for writing.
-const MAX_TOTAL_IN_FLIGHT_BYTES: usize = 512 << 20;
 
 /// Enforces the connection limits. Shared by all frontends and cheap to clone.
 #[derive(Clone)]
@@ -35,44 +31,22 @@ pub struct ConnectionLimiter {
     addresses: Arc<PerAddressConnectionLimiter>,
     addresses_above_limit: Arc<PerAddressConnectionLimiter>,
     metrics: ApiMetrics,
-    requests_per_connection: usize,
-    bytes_per_connection: u64,
-    /// In-flight bytes across all connections.
-    total_bytes: Arc<InFlightByteBudget>,
+    requests: BrokerRequestLimits,
+    pub(crate) responses: Arc<ResponseLimiter>,
     registry: Arc<OpenConnectionRegistry>,
     /// Maximum number of unauthenticated connections per address, or `None` if security is disabled.
     max_unauthenticated: Option<u32>,
 }
 
-/// A count of in-flight bytes with an upper limit.
-#[derive(Debug)]
-struct InFlightByteBudget {
-    used: AtomicU64,
-    limit: u64,
-    /// A single permit that lets one request at a time exceed the limit.
-    overdraft: Arc<Semaphore>,
-}
-
-impl InFlightByteBudget {
-    fn new(limit: u64) -> Arc<Self> {
-        Arc::new(Self { used: AtomicU64::new(0), limit, overdraft: Arc::new(Semaphore::new(1)) })
-    }
-
-    /// Reserves `bytes`. Returns false and reserves nothing if that would exceed the limit.
-    fn try_reserve(&self, bytes: u64) -> bool {
-        let sum = |used: u64| used.checked_add(bytes).filter(|sum| *sum <= self.limit);
-        self.used.try_update(Ordering::Relaxed, Ordering::Relaxed, sum).is_ok()
-    }
-
-    fn release(&self, bytes: u64) {
-        self.used.fetch_sub(bytes, Ordering::Relaxed);
-    }
-}
-
 impl ConnectionLimiter {
     /// Creates a limiter from the `limits` section. If security is enabled, unauthenticated connections have
     /// an additional limit.
-    pub fn new(limits: &LimitsConfig, security: &SecurityConfig, metrics: ApiMetrics) -> Self {
+    pub fn new(
+        limits: &LimitsConfig,
+        security: &SecurityConfig,
+        metrics: ApiMetrics,
+        budget: &MemoryBudget,
+    ) -> Self {
         let count = |number: u32| usize::try_from(number).unwrap_or(usize::MAX).min(Semaphore::MAX_PERMITS);
         let max_connections = count(limits.connections);
         Self {
@@ -82,15 +56,9 @@ impl ConnectionLimiter {
             partitions: None,
             addresses: Arc::default(),
             addresses_above_limit: Arc::default(),
+            requests: BrokerRequestLimits::new(limits, budget.clone()),
+            responses: ResponseLimiter::new(budget.clone(), metrics.slow_readers_closed.clone()),
             metrics,
-            requests_per_connection: count(limits.in_flight_requests),
-            bytes_per_connection: limits.in_flight_bytes,
-            // The total limit is never lower than the per-connection limit.
-            total_bytes: InFlightByteBudget::new(
-                u64::try_from(memory_limit().fraction(8, MAX_TOTAL_IN_FLIGHT_BYTES))
-                    .unwrap_or(u64::MAX)
-                    .max(limits.in_flight_bytes),
-            ),
             registry: Arc::new(OpenConnectionRegistry::new(&security.trusted_proxies)),
             max_unauthenticated: security.enabled.then_some(limits.connections_before_login),
         }
@@ -163,17 +131,12 @@ impl ConnectionLimiter {
         connection: Arc<ConnectionAuth>,
     ) -> ConnectionPermit {
         self.metrics.active_connections.inc();
-        let in_flight = InFlightLimiter {
-            requests: Arc::new(Semaphore::new(self.requests_per_connection)),
-            requests_max: self.requests_per_connection,
-            bytes: InFlightByteBudget::new(self.bytes_per_connection),
-            total_bytes: self.total_bytes.clone(),
-        };
         ConnectionPermit {
             _permit: permit,
             _address: address,
             metrics: self.metrics.clone(),
-            in_flight,
+            in_flight: self.requests.add_connection(),
+            responses: self.responses.add_connection(connection.revocation_token()),
             connection,
             rejection: None,
         }
@@ -277,6 +240,7 @@ pub struct ConnectionPermit {
     rejection: Option<ApiError>,
     metrics: ApiMetrics,
     in_flight: InFlightLimiter,
+    responses: ResponseMemory,
     connection: Arc<ConnectionAuth>,
 }
 
@@ -296,6 +260,11 @@ impl ConnectionPermit {
         self.in_flight.clone()
     }
 
+    /// The memory for the response to a new request on this connection.
+    pub fn response_memory(&self) -> ResponseMemory {
+        self.responses.for_next_request()
+    }
+
     /// Records that this connection failed or was closed because the client misbehaved.
     pub fn record_error(&self) {
         self.metrics.connection_errors.inc();
@@ -308,110 +277,13 @@ impl Drop for ConnectionPermit {
     }
 }
 
-/// Limits the in-flight requests and bytes of one connection. Cheap to clone.
-#[derive(Debug, Clone)]
-pub struct InFlightLimiter {
-    requests: Arc<Semaphore>,
-    requests_max: usize,
-    bytes: Arc<InFlightByteBudget>,
-    /// The byte budget shared by all connections.
-    total_bytes: Arc<InFlightByteBudget>,
-}
-
-impl InFlightLimiter {
-    /// True if more than half of the request permits are in use, in which case long polls should not wait.
-    pub fn is_congested(&self) -> bool {
-        self.requests.available_permits() < self.requests_max / 2
-    }
-
-    /// Acquires a permit for one more request.
-    ///
-    /// # Errors
-    /// `Overloaded` if the connection has too many requests in flight.
-    pub fn begin(&self) -> Result<InFlightRequestPermit, ApiError> {
-        let permit = self
-            .requests
-            .clone()
-            .try_acquire_owned()
-            .map_err(|_| overloaded("too many requests in flight on this connection"))?;
-        let budgets = [self.bytes.clone(), self.total_bytes.clone()];
-        Ok(InFlightRequestPermit { _permit: permit, budgets, reserved: AtomicU64::new(0), overdraft: None })
-    }
-}
-
-fn overloaded(message: &str) -> ApiError {
-    ApiError::new(ErrorCode::Overloaded, message)
-        .reason("each connection is limited by limits.in_flight_requests and limits.in_flight_bytes")
-        .retry_after_ms(RETRY_AFTER_MS)
-}
-
-/// Accounts for one in-flight request and its bytes. Dropping the guard releases both.
-#[derive(Debug)]
-pub struct InFlightRequestPermit {
-    _permit: OwnedSemaphorePermit,
-    /// The connection's byte budget, followed by the broker-wide budget.
-    budgets: [Arc<InFlightByteBudget>; 2],
-    reserved: AtomicU64,
-    /// See [`InFlightRequestPermit::grow`].
-    overdraft: Option<OwnedSemaphorePermit>,
-}
-
-impl InFlightRequestPermit {
-    /// Reserves capacity for bytes that were received.
-    ///
-    /// # Errors
-    /// `Overloaded` if the per-connection or broker-wide limit on in-flight bytes would be exceeded. Nothing
-    /// is reserved in that case.
-    pub fn add_bytes(&self, bytes: usize) -> Result<(), ApiError> {
-        let bytes = u64::try_from(bytes).unwrap_or(u64::MAX);
-        let [connection, total] = &self.budgets;
-        if !connection.try_reserve(bytes) {
-            return Err(overloaded("too many bytes in flight on this connection"));
-        }
-        if self.overdraft.is_some() {
-            total.used.fetch_add(bytes, Ordering::Relaxed);
-        } else if !total.try_reserve(bytes) {
-            connection.release(bytes);
-            let message = "too many bytes in flight across all connections";
-            return Err(ApiError::new(ErrorCode::Overloaded, message)
-                .reason("in-flight requests may use an eighth of the broker's memory, up to 512 MiB")
-                .retry_after_ms(RETRY_AFTER_MS));
-        }
-        self.reserved.fetch_add(bytes, Ordering::Relaxed);
-        Ok(())
-    }
-
-    /// Like [`InFlightRequestPermit::add_bytes`], for a partially received request that waits for capacity. If all
-    /// requests waited while holding bytes, they would deadlock, so one request at a time may exceed the
-    /// broker-wide limit.
-    ///
-    /// # Errors
-    /// Same as [`InFlightRequestPermit::add_bytes`]. The call can be retried.
-    pub fn grow(&mut self, bytes: usize) -> Result<(), ApiError> {
-        let Err(error) = self.add_bytes(bytes) else { return Ok(()) };
-        let [_, total] = &self.budgets;
-        match total.overdraft.clone().try_acquire_owned() {
-            Ok(overdraft) if self.overdraft.is_none() => self.overdraft = Some(overdraft),
-            _ => return Err(error),
-        }
-        self.add_bytes(bytes).inspect_err(|_| self.overdraft = None)
-    }
-}
-
-impl Drop for InFlightRequestPermit {
-    fn drop(&mut self) {
-        let reserved = self.reserved.load(Ordering::Relaxed);
-        self.budgets.iter().for_each(|total| total.release(reserved));
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     fn new_limiter(limits: LimitsConfig) -> ConnectionLimiter {
         let metrics = ApiMetrics::new(&mut prometheus_client::registry::Registry::default());
-        ConnectionLimiter::new(&limits, &SecurityConfig::default(), metrics)
+        ConnectionLimiter::new(&limits, &SecurityConfig::default(), metrics, &MemoryBudget::default())
     }
 
     fn address(text: &str) -> IpAddr {
@@ -452,58 +324,5 @@ mod tests {
     fn ipv6_addresses_are_grouped_by_network() {
         assert_eq!(address_limit_key(address("2001:db8:1:2:3:4:5:6")), address("2001:db8:1:2::"));
         assert_eq!(address_limit_key(address("::ffff:10.0.0.1")), address("10.0.0.1"));
-    }
-
-    #[test]
-    fn per_connection_requests_and_bytes_are_limited_and_released() {
-        let limits = LimitsConfig { in_flight_requests: 2, in_flight_bytes: 100, ..Default::default() };
-        let connection =
-            new_limiter(limits).admit(address("10.0.0.1")).expect("connection is admitted").in_flight();
-        let first = connection.begin().expect("first request is admitted");
-        let second = connection.begin().expect("second request is admitted");
-        assert_eq!(connection.begin().expect_err("third request is rejected").code, ErrorCode::Overloaded);
-        first.add_bytes(60).expect("60 of 100");
-        let error = second.add_bytes(60).expect_err("120 of 100");
-        assert_eq!((error.code, error.retry_after_ms), (ErrorCode::Overloaded, RETRY_AFTER_MS));
-        drop((first, second));
-        connection
-            .begin()
-            .expect("request permits were released")
-            .add_bytes(100)
-            .expect("all bytes were released");
-    }
-
-    #[test]
-    fn total_in_flight_bytes_are_limited() {
-        let mut limiter = new_limiter(LimitsConfig { in_flight_bytes: 100, ..Default::default() });
-        limiter.total_bytes = InFlightByteBudget::new(150);
-        let permits = ["10.0.0.1", "10.0.0.2"]
-            .map(|from| limiter.admit(address(from)).expect("connection is admitted"));
-        let [first, second] =
-            permits.each_ref().map(|permit| permit.in_flight().begin().expect("request is admitted"));
-        first.add_bytes(100).expect("within the per-connection limit");
-        let error = second.add_bytes(60).expect_err("160 of 150");
-        assert_eq!((error.code, error.retry_after_ms), (ErrorCode::Overloaded, RETRY_AFTER_MS));
-        drop((first, second));
-        assert_eq!(limiter.total_bytes.used.load(Ordering::Relaxed), 0);
-    }
-
-    #[test]
-    fn one_request_may_exceed_total_limit_to_avoid_deadlock() {
-        let mut limiter = new_limiter(LimitsConfig { in_flight_bytes: 100, ..Default::default() });
-        limiter.total_bytes = InFlightByteBudget::new(100);
-        let permits = ["10.0.0.1", "10.0.0.2"]
-            .map(|from| limiter.admit(address(from)).expect("connection is admitted"));
-        let [mut first, mut second] =
-            permits.each_ref().map(|permit| permit.in_flight().begin().expect("request is admitted"));
-        first.grow(50).expect("first half of the total limit");
-        second.grow(50).expect("second half of the total limit");
-        first.grow(30).expect("one request may exceed the total limit");
-        assert!(second.grow(30).is_err(), "only one request at a time may exceed the limit");
-        first.grow(20).expect("up to the per-connection limit");
-        drop(first);
-        second.grow(30).expect("the first request released its bytes");
-        drop(second);
-        assert_eq!(limiter.total_bytes.used.load(Ordering::Relaxed), 0);
     }
 }

@@ -5,11 +5,13 @@ pub(crate) mod auth;
 pub(crate) mod claims;
 pub(crate) mod connection_auth;
 pub(crate) mod connection_limits;
+pub(crate) mod in_flight_limits;
 pub(crate) mod operation_permissions;
 pub(crate) mod quota_usage;
 pub(crate) mod quotas;
 pub(crate) mod request_admission;
 pub(crate) mod request_context;
+pub(crate) mod response_memory;
 mod service_state;
 pub(crate) mod set_by;
 pub(crate) mod stale_metadata;
@@ -107,7 +109,7 @@ impl AccessLayer {
         let EngineConfig { limits, security, .. } = &*deps.config;
         Self(Arc::new(AccessLayerState {
             broker_id: BrokerId(deps.config.node.id),
-            connections: ConnectionLimiter::new(limits, security, deps.metrics.clone())
+            connections: ConnectionLimiter::new(limits, security, deps.metrics.clone(), &deps.env.memory)
                 .sharing_descriptors_with(deps.partitions.clone()),
             security_cache: ParsedSecurityStateCache::default(),
             auth_state: BrokerAuthCaches::default(),

@@ -10,6 +10,7 @@ use engine::security::{Quota, Quotas};
 use tokio::time::Instant;
 
 use crate::access::quota_usage::ThrottleDelay;
+use crate::access::response_memory::ResponseMemory;
 
 /// Information about a request that the frontend supplies in addition to its payload. Cheap to clone.
 #[derive(Debug, Clone)]
@@ -39,6 +40,8 @@ pub struct RequestContext {
     pub throttle_delay: Option<Arc<ThrottleDelay>>,
     /// If set, the request deletes a topic, queue, subject or user only if this owner has applied it.
     pub required_owner: Option<Arc<str>>,
+    /// The memory of the response to a client. If `None`, a read never waits for memory.
+    pub response_memory: Option<ResponseMemory>,
 }
 
 /// The set of partitions that a request may read and write.
@@ -163,6 +166,7 @@ impl RequestContext {
             is_unordered: false,
             throttle_delay: None,
             required_owner: None,
+            response_memory: None,
         }
     }
 

@@ -143,7 +143,15 @@ impl BackupLayer {
             let isolation = if offset < stable { Isolation::Stable } else { Isolation::Uncommitted };
             let batches = match usize::try_from(request.max_bytes.min(READ_BYTES_MAX)).unwrap_or_default() {
                 0 => Bytes::new(),
-                max_bytes => without_aborted(&replica.fetch_isolated(offset, max_bytes, isolation).await?)?,
+                max_bytes => {
+                    let read = || async {
+                        let responses = &self.access.connections.responses;
+                        let mut memory = responses.read_reservation();
+                        let max_bytes = responses.limit_read(&mut memory, max_bytes);
+                        without_aborted(&replica.fetch_isolated(offset, max_bytes, isolation).await?)
+                    };
+                    context.read_within_memory(read, Bytes::len).await?
+                }
             };
             self.access.charge_quota_after_read(
                 &context,

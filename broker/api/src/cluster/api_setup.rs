@@ -77,7 +77,8 @@ impl PeerService for PeerRpcHandler {
         let (api, handlers) = (self.0.upgrade().map(Api), self.1.clone());
         Box::pin(async move {
             let Some(api) = api else { return Err("the broker is stopping".to_owned()) };
-            handlers.dispatch(api, body).await
+            let responses = api.access.connections.responses.clone();
+            Ok(responses.attach_for_peer(handlers.dispatch(api, body).await?))
         })
     }
 }

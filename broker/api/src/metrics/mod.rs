@@ -107,6 +107,8 @@ pub struct ApiMetrics {
     pub(crate) active_connections: Gauge,
     pub(crate) connections: Counter,
     pub(crate) connection_errors: Counter,
+    pub(crate) slow_readers_closed: Counter,
+    pub(crate) reads_waiting_for_memory: Gauge,
     connections_refused: Family<LimitLabel, Counter>,
     pub(crate) disk_free_bytes: Gauge,
     pub(crate) disk_total_bytes: Gauge,
@@ -164,6 +166,8 @@ impl ApiMetrics {
             active_connections: Gauge::default(),
             connections: Counter::default(),
             connection_errors: Counter::default(),
+            slow_readers_closed: Counter::default(),
+            reads_waiting_for_memory: Gauge::default(),
             connections_refused: Family::default(),
             disk_free_bytes: Gauge::default(),
             disk_total_bytes: Gauge::default(),
@@ -254,6 +258,11 @@ impl ApiMetrics {
             ("altair_connections", "Client connections opened", &self.connections),
             ("altair_connection_errors", "Connections that were rejected or failed", &self.connection_errors),
             (
+                "altair_slow_readers_closed",
+                "Connections closed because others needed the memory of their unread responses",
+                &self.slow_readers_closed,
+            ),
+            (
                 "altair_tls_rejected_certificates",
                 "TLS handshakes in which the broker rejected a certificate",
                 &self.rejected_certificates,
@@ -310,6 +319,11 @@ impl ApiMetrics {
             ("altair_disk_free_bytes", "Free space on the data directory's disk", &self.disk_free_bytes),
             ("altair_disk_total_bytes", "Size of the data directory's disk", &self.disk_total_bytes),
             ("altair_memory_bytes", "Memory used by the broker", &self.memory_bytes),
+            (
+                "altair_reads_waiting_for_memory",
+                "Reads that wait until other clients have read their responses",
+                &self.reads_waiting_for_memory,
+            ),
             (
                 "altair_memory_limit_bytes",
                 "Memory limit: the machine's memory or the lowest cgroup limit",

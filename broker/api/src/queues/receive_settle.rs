@@ -22,6 +22,7 @@ use wire::record::OwnedRecord;
 use wire::worker_status::{WorkerState, WorkerStatus};
 
 use crate::access::audit::pending_entries::AdmittedRequestAudit;
+use crate::access::response_memory::{ResponseMemory, no_response_memory_error};
 use crate::access::tracing_spans::{SpanAttributes, SpanOperation, trace_from_headers};
 use crate::queues::lease_token::LeaseToken;
 use crate::queues::request_response_types::{
@@ -123,8 +124,14 @@ impl QueueLayer {
                 // A partition without a leader may still have records, so an empty result is reported as an
                 // error.
                 let mut failure = leaderless_error(&image, &queue);
+                let Some(max_bytes) =
+                    self.access.begin_receive(&context, request.max_bytes, context.memory_deadline()).await
+                else {
+                    return Err(no_response_memory_error());
+                };
+                let limited = ReceiveRequest { max_bytes, ..request.clone() };
                 for leader in &leaders {
-                    match self.receive_from(*leader, &queue, &request, worker.clone()).await {
+                    match self.receive_from(*leader, &queue, &limited, worker.clone()).await {
                         Ok(ReceiveResponse { records, isolate_ms: None }) if records.is_empty() => {}
                         Ok(ReceiveResponse { records, isolate_ms }) => {
                             if let Err(error) = self.authorize_delivery(&context, &queue, &records) {
@@ -138,6 +145,7 @@ impl QueueLayer {
                         Err(error) => failure = Some(error),
                     }
                 }
+                context.response_memory.iter().for_each(ResponseMemory::release);
                 // A worker that waited for a suspect, or retried after an error, would keep its handlers idle.
                 if is_isolating {
                     return Ok(ReceiveResponse::default());
@@ -166,6 +174,9 @@ impl QueueLayer {
     }
 
     fn record_deliveries(&self, context: &RequestContext, queue: &QueueDefinition, records: &[LeasedRecord]) {
+        if let Some(memory) = &context.response_memory {
+            memory.charge(records.iter().map(|leased| record_size(&leased.record)).sum());
+        }
         for LeasedRecord { topic, partition, record, .. } in records {
             self.trace_delivery(&queue.name.0, topic, *partition, record);
             self.access.charge_quota_after_read(context, QuotaMetric::Fetched, topic, record_size(record));

@@ -14,6 +14,7 @@ use engine::group::CatalogTopic;
 use engine::metadata::feature_level;
 use engine::metadata::image::MetadataImage;
 use engine::partition::{CompletedFetchSample, Isolation, Replica, slow_download_error};
+use engine::runtime::MemoryReservation;
 use engine::security::QuotaMetric;
 use futures::future::BoxFuture;
 use futures::task::AtomicWaker;
@@ -21,6 +22,7 @@ use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::record::records_in;
 
+use crate::access::response_memory::{ResponseMemory, no_response_memory_error};
 use crate::records::RecordsLayer;
 use crate::records::fetch_types::{FetchRequest, PartitionFetchRequest, PartitionFetchResult};
 use crate::records::polled_partition::{PolledPartition, fetched_bytes};
@@ -30,6 +32,28 @@ use crate::{Operation, PartitionRoutingScope, RequestContext};
 /// An error of remote storage shortens the wait to this time. If it ended the wait, consumers would retry in a tight
 /// loop for the whole outage.
 const REMOTE_ERROR_WAIT: Duration = Duration::from_millis(500);
+
+/// How long a fetch waits for new records, for downloads and for memory.
+#[derive(Clone, Copy)]
+struct FetchWait<'a> {
+    until: Instant,
+    download_until: Instant,
+    memory: Option<FetchMemoryWait<'a>>,
+}
+
+/// The memory that a fetch charges its records to, and the time until which it waits for it.
+#[derive(Clone, Copy)]
+pub(crate) struct FetchMemoryWait<'a> {
+    pub(crate) memory: &'a ResponseMemory,
+    pub(crate) context: &'a RequestContext,
+    pub(crate) until: Instant,
+}
+
+impl<'a> FetchMemoryWait<'a> {
+    fn for_client(context: &'a RequestContext, until: Instant) -> Option<Self> {
+        Some(Self { memory: context.response_memory.as_ref()?, context, until })
+    }
+}
 
 impl RecordsLayer {
     /// Reads committed records. Returns one result per item, in request order. An error in any partition ends
@@ -62,7 +86,12 @@ impl RecordsLayer {
                 _ if request.items.is_empty() && !denied.is_empty() => Vec::new(),
                 PartitionRoutingScope::Broker => {
                     let read_wait = self.access.deps().env.remote_tuning.read_wait;
-                    let mut partitions = self.fetch_until(request, until, read_wait, Some(&context)).await;
+                    let wait = FetchWait {
+                        until,
+                        download_until: Instant::now() + read_wait,
+                        memory: FetchMemoryWait::for_client(&context, context.memory_deadline()),
+                    };
+                    let mut partitions = self.fetch_until(request, wait, Some(&context)).await;
                     fail_slow_downloads(&mut partitions);
                     partitions.into_iter().map(PolledPartition::into_result).collect()
                 }
@@ -77,7 +106,7 @@ impl RecordsLayer {
                     }
                     let topics = request.items.iter().map(|item| item.topic.as_str()).collect();
                     self.refresh_if_topics_unknown(topics, deadline).await;
-                    self.fetch_at_leaders(&request, until).await
+                    self.fetch_at_leaders_for_client(&context, request, until).await?
                 }
             };
             if security.is_some_and(|security| !Arc::ptr_eq(&security, &self.access.security())) {
@@ -98,8 +127,8 @@ impl RecordsLayer {
 
     /// Like [`RecordsLayer::fetch`] on this broker, for a caller that keeps its partitions between fetches. Reads
     /// `partitions` instead of the items of `request`, and returns them with their results. A partition must always
-    /// be passed with the same `task`. A slow download is not an error here: the caller must detect the end of the log
-    /// from the offsets.
+    /// be passed with the same `task`. A slow download or a lack of memory is not an error here: the caller must detect
+    /// the end of the log from the offsets.
     ///
     /// # Errors
     /// Only the errors common to all requests.
@@ -119,7 +148,10 @@ impl RecordsLayer {
             let until = context.deadline.min(started + request.wait);
             let restricted = (!self.access.is_unrestricted()).then_some(&context);
             let download_until = started + self.access.deps().env.remote_tuning.poll_wait;
-            self.long_poll(&request, &mut partitions, &task, until, download_until, restricted).await;
+            // Some clients time out if the response takes longer than they have asked for.
+            let wait =
+                FetchWait { until, download_until, memory: FetchMemoryWait::for_client(&context, until) };
+            self.poll_within_memory(&request, &mut partitions, &task, wait, restricted).await;
             for (item, error) in partitions.iter_mut().filter_map(PolledPartition::error_mut) {
                 self.routing.complete_redirect(&item.topic, item.partition, error).await;
             }
@@ -154,8 +186,10 @@ impl RecordsLayer {
         &self,
         request: &FetchRequest,
         until: Instant,
+        memory: Option<FetchMemoryWait<'_>>,
     ) -> Vec<PartitionFetchResult> {
-        let partitions = self.fetch_until(request.clone(), until, Duration::ZERO, None).await;
+        let wait = FetchWait { until, download_until: Instant::now(), memory };
+        let partitions = self.fetch_until(request.clone(), wait, None).await;
         let mut fetched: Vec<_> = partitions.into_iter().map(PolledPartition::into_result).collect();
         let image = self.access.deps().metadata.image();
         for (item, response) in request.items.iter().zip(&mut fetched) {
@@ -175,16 +209,48 @@ impl RecordsLayer {
     async fn fetch_until(
         &self,
         mut request: FetchRequest,
-        until: Instant,
-        download_wait: Duration,
+        wait: FetchWait<'_>,
         caller: Option<&RequestContext>,
     ) -> Vec<PolledPartition> {
         let started = Instant::now();
         let mut partitions: Vec<_> = request.items.drain(..).map(PolledPartition::new).collect();
-        self.long_poll(&request, &mut partitions, &Arc::default(), until, started + download_wait, None)
-            .await;
+        if !self.poll_within_memory(&request, &mut partitions, &Arc::default(), wait, None).await {
+            for partition in partitions.iter_mut().filter(|partition| partition.is_truncated()) {
+                partition.set_result(Err(no_response_memory_error()));
+            }
+        }
         self.record_fetch(&partitions, started, caller);
         partitions
+    }
+
+    /// Like [`RecordsLayer::long_poll`], and charges the records to the memory for responses. Returns false, and only
+    /// the offsets of the partitions, if they did not fit in time.
+    async fn poll_within_memory(
+        &self,
+        request: &FetchRequest,
+        partitions: &mut [PolledPartition],
+        task: &Arc<AtomicWaker>,
+        wait: FetchWait<'_>,
+        restricted: Option<&RequestContext>,
+    ) -> bool {
+        loop {
+            let mut until = wait.until;
+            if let Some(FetchMemoryWait { memory, context, until: memory_until }) = wait.memory {
+                if !self.access.unless_stopping(memory.begin_read(context, memory_until)).await {
+                    self.read_changed(request, partitions, restricted, None).await;
+                    return false;
+                }
+                if memory.is_granted() {
+                    until = Instant::now();
+                }
+            }
+            self.long_poll(request, partitions, task, until, wait.download_until, restricted).await;
+            let bytes = partitions.iter().map(PolledPartition::bytes).sum();
+            if wait.memory.is_none_or(|wait| wait.memory.try_charge(bytes)) {
+                return true;
+            }
+            partitions.iter_mut().for_each(PolledPartition::discard_records);
+        }
     }
 
     /// Reads until the request is satisfied. `restricted` is the caller, if its reads must still be authorized.
@@ -198,8 +264,9 @@ impl RecordsLayer {
         download_until: Instant,
         restricted: Option<&RequestContext>,
     ) {
+        let mut memory = self.access.connections.responses.read_reservation();
         loop {
-            let bytes = self.read_changed(request, partitions, restricted).await;
+            let bytes = self.read_changed(request, partitions, restricted, Some(&mut memory)).await;
             if partitions.iter().any(PolledPartition::has_remote_error) {
                 until = until.min(Instant::now() + REMOTE_ERROR_WAIT);
             }
@@ -241,12 +308,13 @@ impl RecordsLayer {
     }
 
     /// Re-reads the partitions that have changed since their last read. Returns the total size of the
-    /// response in bytes.
+    /// response in bytes, which `memory` then has. Without `memory`, it reads only the offsets.
     async fn read_changed(
         &self,
         request: &FetchRequest,
         partitions: &mut [PolledPartition],
         restricted: Option<&RequestContext>,
+        mut memory: Option<&mut MemoryReservation>,
     ) -> usize {
         let image = self.access.deps().metadata.image();
         let mut bytes: usize = partitions.iter().map(PolledPartition::bytes).sum();
@@ -260,11 +328,19 @@ impl RecordsLayer {
                     Err(replica.not_leader_error())
                 }
                 Ok(replica) if partition.is_current(&replica, request.isolation) => continue,
-                Ok(replica) => partition.read(&replica, other_bytes, request).await,
+                Ok(replica) => {
+                    let remaining = memory.as_deref_mut().map(|memory| {
+                        let wanted = request.max_bytes.saturating_sub(other_bytes);
+                        memory.resize(other_bytes);
+                        self.access.connections.responses.limit_read(memory, wanted)
+                    });
+                    partition.read(&replica, (other_bytes, remaining), request).await
+                }
                 Err(error) => Err(error),
             };
             partition.set_result(result);
             bytes = other_bytes + partition.bytes();
+            memory.iter_mut().for_each(|memory| memory.resize(bytes));
         }
         bytes
     }

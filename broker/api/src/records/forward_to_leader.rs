@@ -18,6 +18,8 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{BrokerId, PartitionIndex};
 
+use crate::RequestContext;
+use crate::access::response_memory::{ResponseMemory, no_response_memory_error};
 use crate::records::RecordsLayer;
 use crate::records::batch_preparation::ValidatedBatches;
 use crate::records::produce_types::ProduceWriteOptions;
@@ -156,6 +158,32 @@ impl RecordsLayer {
         (by_leader, unroutable)
     }
 
+    /// Like [`RecordsLayer::fetch_at_leaders`], within the memory for the client's response.
+    ///
+    /// # Errors
+    /// `Overloaded` if no records fit before the deadline.
+    pub(crate) async fn fetch_at_leaders_for_client(
+        &self,
+        context: &RequestContext,
+        mut request: FetchRequest,
+        until: Instant,
+    ) -> Result<Vec<PartitionFetchResult>, ApiError> {
+        let Some(memory) = &context.response_memory else {
+            return Ok(self.fetch_at_leaders(&request, until).await);
+        };
+        while self.access.unless_stopping(memory.begin_read(context, context.memory_deadline())).await {
+            request.max_bytes = request.max_bytes.min(memory.allowance());
+            let until = if memory.is_granted() { Instant::now() } else { until };
+            let responses = self.fetch_and_charge(&request, until, Some(memory)).await;
+            let results = || responses.iter().map(|response| &response.result);
+            let has_records = results().flatten().any(|fetched| !fetched.batches.is_empty());
+            if has_records || !memory.was_refused() {
+                return Ok(responses);
+            }
+        }
+        Err(no_response_memory_error())
+    }
+
     /// Fetches partitions from their leaders. If the response would be empty only because records are being downloaded
     /// from remote storage, waits for them beyond `until`, and then fails those partitions.
     pub(crate) async fn fetch_at_leaders(
@@ -163,14 +191,23 @@ impl RecordsLayer {
         request: &FetchRequest,
         until: Instant,
     ) -> Vec<PartitionFetchResult> {
-        let mut responses = self.poll_leaders(request, until).await;
+        self.fetch_and_charge(request, until, None).await
+    }
+
+    async fn fetch_and_charge(
+        &self,
+        request: &FetchRequest,
+        until: Instant,
+        memory: Option<&ResponseMemory>,
+    ) -> Vec<PartitionFetchResult> {
+        let mut responses = self.poll_leaders(request, until, memory).await;
         if !self.access.deps().partitions.remote_storage().is_configured() {
             return responses;
         }
         if !pending_downloads(request, &responses).is_empty() {
             let request = FetchRequest { min_bytes: 1, ..request.clone() };
             let download_until = Instant::now() + self.access.deps().env.remote_tuning.read_wait;
-            responses = Box::pin(self.poll_leaders(&request, download_until)).await;
+            responses = Box::pin(self.poll_leaders(&request, download_until, memory)).await;
         }
         for index in pending_downloads(request, &responses) {
             let PartitionFetchResult { topic, partition, result, .. } = &mut responses[index];
@@ -182,7 +219,12 @@ impl RecordsLayer {
     /// Sends a fetch to the partition leaders. A single leader long-polls directly. With several leaders, all
     /// are first read without waiting; if none has records, all are long-polled and the first response is
     /// used.
-    async fn poll_leaders(&self, request: &FetchRequest, until: Instant) -> Vec<PartitionFetchResult> {
+    async fn poll_leaders(
+        &self,
+        request: &FetchRequest,
+        until: Instant,
+        memory: Option<&ResponseMemory>,
+    ) -> Vec<PartitionFetchResult> {
         let image = self.access.deps().metadata.image();
         let partitions = request.items.iter().map(|item| (item.topic.as_str(), item.partition));
         let (by_leader, unroutable) = self.group_by_leader(&image, partitions);
@@ -205,7 +247,13 @@ impl RecordsLayer {
         unroutable.into_iter().for_each(|(index, error)| responses[index].result = Err(error));
         let send = |(leader, indexes, request): &(BrokerId, Vec<usize>, FetchRequest), until| {
             let (leader, indexes, request) = (*leader, indexes.clone(), request.clone());
-            async move { (indexes, self.fetch_from_broker(leader, &request, until).await) }
+            async move {
+                let mut results = self.fetch_from_broker(leader, &request, until).await;
+                if let Some(memory) = memory {
+                    memory.charge_or_fail(&mut results);
+                }
+                (indexes, results)
+            }
         };
         let first_deadline = if is_single_leader { until } else { Instant::now() };
         for (indexes, fetched) in
@@ -235,7 +283,7 @@ impl RecordsLayer {
     ) -> Vec<Result<FetchResult, ApiError>> {
         if leader == self.access.broker_id {
             return self
-                .fetch_local_leaders(request, until)
+                .fetch_local_leaders(request, until, None)
                 .await
                 .into_iter()
                 .map(|item| item.result)

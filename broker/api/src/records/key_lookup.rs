@@ -30,6 +30,15 @@ const RESPONSE_MARGIN: Duration = Duration::from_millis(300);
 /// Maximum number of bytes of a key that an error message quotes.
 const MAX_QUOTED_KEY_BYTES: usize = 60;
 
+impl KeyRecord {
+    /// The size of the key, the value and the headers.
+    pub(super) fn size(&self) -> usize {
+        let headers = self.record.headers.iter().map(|(name, value)| name.len() + value.len());
+        let parts = [&self.record.key, &self.record.value].into_iter().flatten().map(|part| part.len());
+        parts.chain(headers).sum()
+    }
+}
+
 impl RecordsLayer {
     pub(super) fn lookup_attempt_timeout(&self) -> Duration {
         self.access.deps().groups.peers().forwarding_timeout(ATTEMPT_TIMEOUT)
@@ -55,13 +64,11 @@ impl RecordsLayer {
             async move {
                 let (started, topic) = (Instant::now(), request.topic.clone());
                 self.access.charge_quota(&context, QuotaMetric::Fetched, Some(&topic), 0)?;
-                let found = self.find_key(request, context.deadline).await;
+                let find = || self.find_key(request.clone(), context.deadline);
+                let found = context.read_within_memory(find, KeyRecord::size).await;
                 self.access.metrics().keys.record_lookup(found.as_ref().err(), started.elapsed());
-                if let Ok(KeyRecord { record, .. }) = &found {
-                    let headers = record.headers.iter().map(|(name, value)| name.len() + value.len());
-                    let parts = [&record.key, &record.value].into_iter().flatten().map(|part| part.len());
-                    let bytes: usize = parts.chain(headers).sum();
-                    self.access.charge_quota_after_read(&context, QuotaMetric::Fetched, &topic, bytes);
+                if let Ok(found) = &found {
+                    self.access.charge_quota_after_read(&context, QuotaMetric::Fetched, &topic, found.size());
                 }
                 found
             },

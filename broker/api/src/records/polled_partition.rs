@@ -165,24 +165,31 @@ impl PolledPartition {
             && !self.is_downloading()
     }
 
+    /// Drops the records of the latest read, so that the next one reads them again.
+    pub(super) fn discard_records(&mut self) {
+        if self.bytes() > 0 {
+            (self.result, self.watch, self.scan_offset) = (None, None, self.item.offset);
+        }
+    }
+
     pub(super) fn set_result(&mut self, result: Result<FetchResult, ApiError>) {
         (self.result, self.watch) = (Some(result), None);
     }
 
-    /// Reads from `replica`. Other partitions already use `used_bytes` of the response.
+    /// Reads from `replica`. Other partitions already use `used_bytes` of the response, which may have `remaining`
+    /// more. With `None`, it reads only the offsets.
     pub(super) async fn read(
         &mut self,
         replica: &Arc<Replica>,
-        used_bytes: usize,
+        (used_bytes, remaining): (usize, Option<usize>),
         request: &FetchRequest,
     ) -> Result<FetchResult, ApiError> {
         (self.replica, self.isolation) = (Arc::downgrade(replica), request.isolation);
         let (item, from) = (&self.item, self.scan_offset);
-        let remaining = request.max_bytes.saturating_sub(used_bytes);
         // The first batch of a response is returned whatever its size. If the response is already full, no
         // records are read.
-        let max_bytes =
-            if remaining == 0 && used_bytes > 0 { 0 } else { item.max_bytes.min(remaining).max(1) };
+        let remaining = remaining.filter(|remaining| *remaining > 0 || used_bytes == 0);
+        let max_bytes = remaining.map_or(0, |remaining| item.max_bytes.min(remaining).max(1));
         (self.watch, self.download) = (None, None);
         let result = replica.fetch_or_download(from, max_bytes, request.isolation).await;
         let check_epoch = |epoch| {
@@ -202,7 +209,7 @@ impl PolledPartition {
                 apply_filter(&mut batches, filter, from, fetched.leader_epoch)?.unwrap_or(from);
             fetched.batches = batches.into();
         }
-        if used_bytes > 0 && fetched_bytes(&fetched) > remaining {
+        if used_bytes > 0 && fetched_bytes(&fetched) > remaining.unwrap_or(0) {
             // The first batch alone exceeds the remaining space. A later response returns it.
             fetched.batches = BufferBackedBatches::default();
         }

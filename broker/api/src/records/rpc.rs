@@ -13,9 +13,11 @@ use wire::pb;
 use wire::pb::put_key_request::Condition;
 use wire::record::{OwnedRecord, split_batches};
 
+use crate::RequestContext;
 use crate::duration::millis_u32;
 use crate::invalid;
 use crate::records::RecordsLayer;
+use crate::records::fetch::FetchMemoryWait;
 use crate::records::fetch_filter::parse_filter;
 use crate::records::key_types::{PartitionKeyQuery, first_attempt};
 use crate::routing::peer_rpc::{
@@ -91,7 +93,11 @@ pub(crate) fn register(handlers: &mut PeerHandlers<Arc<RecordsLayer>>) {
     handlers.add(PRODUCE, |api, request| serve_produce(api, request, None));
     handlers.add(FETCH, |api, request| async move {
         let request = fetch_from_proto(request).map_err(malformed_request)?;
-        Ok(fetch_response_to_proto(api.fetch_local_leaders(&request, Instant::now() + request.wait).await))
+        let until = Instant::now() + request.wait;
+        let context = RequestContext::internal("peer", until + PEER_RPC_TIMEOUT);
+        let memory = api.access.connections.responses.for_peer();
+        let wait = FetchMemoryWait { memory: &memory, context: &context, until: context.memory_deadline() };
+        Ok(fetch_response_to_proto(api.fetch_local_leaders(&request, until, Some(wait)).await))
     });
     handlers.add(LIST_OFFSETS, |api, request| async move {
         let request = list_offsets_from_proto(request).map_err(malformed_request)?;

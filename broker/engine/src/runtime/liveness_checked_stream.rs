@@ -16,6 +16,7 @@ use bytes::BufMut as _;
 use rustix::net::netlink::{self, SocketAddrNetlink};
 use rustix::net::sockopt;
 use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType};
+use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, Sleep};
@@ -25,6 +26,10 @@ use tokio::time::{Instant, Sleep};
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(15);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 const KEEPALIVE_PROBES: u32 = 3;
+
+/// The kernel accepts this much beyond what the client's window admits. By default it takes up to 4 MiB for each slow
+/// reader, which counts toward the limit of a container.
+const MAX_UNSENT_BYTES: u32 = 128 << 10;
 
 /// With quick ACKs, this many received bytes are acknowledged without delay. Smaller requests are left to the
 /// sender's Nagle algorithm, which combines them.
@@ -73,6 +78,7 @@ impl LivenessCheckedStream {
         sockopt::set_tcp_keepintvl(&stream, KEEPALIVE_INTERVAL)?;
         sockopt::set_tcp_keepcnt(&stream, KEEPALIVE_PROBES)?;
         sockopt::set_socket_keepalive(&stream, true)?;
+        SockRef::from(&stream).set_tcp_notsent_lowat(MAX_UNSENT_BYTES)?;
         Ok(Self::with_liveness(stream, DEFAULT_LIVENESS))
     }
 

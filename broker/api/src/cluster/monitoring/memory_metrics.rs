@@ -1,5 +1,7 @@
 //! The gauge with the memory of each cache and table.
 
+use engine::runtime::MemoryUse;
+
 use crate::Api;
 
 /// Typical memory of an entry of a metadata table, with its name and its index entries.
@@ -17,6 +19,8 @@ impl Api {
             + image.group_configs.len()
             + image.security_entries.len()
             + image.claims.len();
+        let waiting_reads = self.access.connections.responses.waiting_reads();
+        metrics.reads_waiting_for_memory.set(i64::try_from(waiting_reads).unwrap_or(i64::MAX));
         let session_partitions = usize::try_from(metrics.fetch_sessions.partitions.get()).unwrap_or(0);
         let components = [
             ("groups", image.consumer_groups.bytes()),
@@ -24,7 +28,11 @@ impl Api {
             ("schemas", image.schemas.stored_bytes()),
             ("other_metadata", other_entries * METADATA_ENTRY_BYTES),
             ("parsed_schemas", self.schemas.cache_bytes()),
-            ("queue_read_ahead", self.queues.registry.read_ahead.used_bytes()),
+            ("requests", deps.env.memory.used(MemoryUse::Requests)),
+            ("responses", deps.env.memory.used(MemoryUse::Responses)),
+            ("queue_read_ahead", deps.env.memory.used(MemoryUse::QueueReadAhead)),
+            ("queue_state", deps.env.memory.used(MemoryUse::QueueState)),
+            ("webhooks", deps.env.memory.used(MemoryUse::Webhooks)),
             ("fetch_sessions", session_partitions * SESSION_PARTITION_BYTES),
             ("time_series", self.0.time_series.memory_bytes()),
         ];

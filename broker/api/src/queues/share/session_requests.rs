@@ -19,6 +19,7 @@ use wire::error_code::ErrorCode;
 use wire::ids::{LeaderEpoch, TopicIdPartition};
 use wire::record::{Compression, RecordBatchBuilder, set_append_time, stamp};
 
+use crate::access::response_memory::ResponseMemory;
 use crate::queues::QueueLayer;
 use crate::queues::lease_token::LeaseToken;
 use crate::queues::receive_settle::{MAX_BYTES, MAX_RECORDS, MAX_WAIT, NO_WAIT_TIMEOUT, record_size};
@@ -174,6 +175,13 @@ impl QueueLayer {
                     return Ok(response);
                 }
             }
+            let until = Instant::now() + request.wait.max(RETRY_WAIT);
+            let Some(max_bytes) = self.access.begin_receive(&context, request.max_bytes, until).await else {
+                return Ok(response);
+            };
+            // The acquisition can wait for records, and the frontend charges them when they are encoded.
+            context.response_memory.iter().for_each(ResponseMemory::release);
+            request.max_bytes = max_bytes;
             for delivery in self.acquire(&queue, led, &request).await {
                 let id = delivery.partition_id;
                 response.partitions.insert(id, self.hold_and_encode(&context, &image, &session, delivery));

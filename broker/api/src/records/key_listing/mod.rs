@@ -52,7 +52,8 @@ impl RecordsLayer {
                     return Err(invalid(&message, "lower the limit"));
                 }
                 self.access.charge_quota(&context, QuotaMetric::Fetched, Some(&request.topic), 0)?;
-                self.read_key_page(&context, request).await
+                let size = |page: &KeyPage| page.keys.iter().map(KeyRecord::size).sum();
+                context.read_within_memory(|| self.read_key_page(&context, request.clone()), size).await
             },
         )
     }

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use api::{
     Api, DescribeTopicResult, FetchRequest, FetchResult, Isolation, PartitionFetchRequest,
-    PartitionFetchResult, RequestContext, TopicDescription, TopicWatcher,
+    PartitionFetchResult, RequestContext, ResponseMemory, TopicDescription, TopicWatcher,
 };
 use engine::queue::Filter;
 use futures::future::BoxFuture;
@@ -153,6 +153,11 @@ impl MultiPartitionReader {
     /// watermark.
     pub(crate) fn is_beyond_end(&self, tp: &TopicPartition, offset: u64) -> bool {
         self.partitions.get(tp).and_then(|state| state.known_end).is_some_and(|end| offset >= end)
+    }
+
+    /// The memory to which the records of the latest event are charged.
+    pub(crate) fn response_memory(&self) -> Option<&ResponseMemory> {
+        self.context.response_memory.as_ref()
     }
 
     /// Stops reading a partition.
@@ -350,7 +355,9 @@ impl MultiPartitionReader {
     /// Fetches the partitions from the given offsets.
     fn fetch(&self, tps: Vec<(TopicPartition, u64)>, wait: Duration) -> BoxFuture<'static, FetchOutcome> {
         let context = self.context.with_deadline(Instant::now() + wait + REQUEST_TIMEOUT);
-        let (api, request) = (self.api.clone(), fetch_request(&tps, wait, self.filter.clone()));
+        let max_bytes =
+            self.response_memory().map_or(usize::MAX, ResponseMemory::allowance).min(MAX_FETCH_BYTES);
+        let (api, request) = (self.api.clone(), fetch_request(&tps, max_bytes, wait, self.filter.clone()));
         let future = async move {
             let response = api.records.fetch(&context, request).await;
             (tps, response)
@@ -372,7 +379,14 @@ impl MultiPartitionReader {
             }
             Err(error) => vec![(None, Err(error)); tps.len()],
         };
-        let (mut per_partition, mut failure, mut budget) = (Vec::new(), None, MAX_DECODED_BYTES);
+        let (mut per_partition, mut failure) = (Vec::new(), None);
+        let with_records =
+            results.iter().flat_map(|(_, result)| result).filter(|fetched| !fetched.batches.is_empty());
+        let total_budget = self
+            .response_memory()
+            .map_or(usize::MAX, ResponseMemory::decoded_allowance)
+            .min(MAX_DECODED_BYTES);
+        let budget = total_budget / with_records.count().max(1);
         for ((tp, from), (id_prefix, result)) in tps.into_iter().zip(results) {
             // The partition may have been removed in the meantime, and even added again.
             let Some(state) = self.partitions.get_mut(&tp).filter(|state| state.next == from) else {
@@ -386,7 +400,7 @@ impl MultiPartitionReader {
                 failure = failure.or(Some(FetchFailure::Transient));
                 continue;
             }
-            match result.and_then(|fetched| state.decode_fetched(&tp, known, &fetched, &mut budget)) {
+            match result.and_then(|fetched| state.decode_fetched(&tp, known, &fetched, budget)) {
                 Ok(records) => {
                     state.failing_since = None;
                     per_partition.push(records);
@@ -513,10 +527,15 @@ fn missed_range(tp: &TopicPartition, next: u64, first: u64) -> Option<DeletedUnr
     (next < first).then(missed)
 }
 
-fn fetch_request(tps: &[(TopicPartition, u64)], wait: Duration, filter: Option<Arc<Filter>>) -> FetchRequest {
+fn fetch_request(
+    tps: &[(TopicPartition, u64)],
+    total_bytes: usize,
+    wait: Duration,
+    filter: Option<Arc<Filter>>,
+) -> FetchRequest {
     // Give every partition an equal share. Otherwise the records of a starved partition would arrive long
     // after others with the same timestamp.
-    let max_bytes = MAX_PARTITION_FETCH_BYTES.min(MAX_FETCH_BYTES / tps.len().max(1));
+    let max_bytes = MAX_PARTITION_FETCH_BYTES.min(total_bytes / tps.len().max(1));
     let items = tps.iter().map(|(tp, next)| PartitionFetchRequest {
         topic: tp.topic.clone(),
         partition: tp.partition,
@@ -527,7 +546,7 @@ fn fetch_request(tps: &[(TopicPartition, u64)], wait: Duration, filter: Option<A
     FetchRequest {
         items: items.collect(),
         min_bytes: 1,
-        max_bytes: MAX_FETCH_BYTES,
+        max_bytes: total_bytes,
         wait,
         isolation: Isolation::Committed,
         filter,

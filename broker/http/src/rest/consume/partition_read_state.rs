@@ -61,21 +61,21 @@ impl PartitionReadState {
         should_report
     }
 
-    /// Decodes the fetched batches and advances past them. `budget` is the number of record bytes that may
-    /// still be decoded.
+    /// Decodes the fetched batches and advances past them. `budget` is the number of record bytes to decode,
+    /// which the last record may exceed.
     pub(crate) fn decode_fetched(
         &mut self,
         tp: &TopicPartition,
         id_prefix: Option<TopicIdPrefix>,
         fetched: &FetchResult,
-        budget: &mut usize,
+        mut budget: usize,
     ) -> Result<Vec<RecordWithTopicPartition>, ApiError> {
         self.known_end = self.known_end.max(Some(fetched.readable_end.0));
         self.is_contiguous = true;
         let topic: Arc<str> = Arc::from(tp.topic.as_str());
         let mut records: Vec<RecordWithTopicPartition> = Vec::new();
         for batch in &fetched.batches {
-            if *budget == 0 || self.is_done() {
+            if budget == 0 || self.is_done() {
                 break;
             }
             let decoded = match decode_records(batch, INFLATED_BYTES_MAX) {
@@ -94,6 +94,9 @@ impl PartitionReadState {
                     self.next = end;
                     continue;
                 }
+                if budget == 0 {
+                    return Ok(records);
+                }
                 self.next = record.offset.0 + 1;
                 let record = RecordWithTopicPartition {
                     decoded: DecodedFields::default(),
@@ -102,7 +105,7 @@ impl PartitionReadState {
                     partition: tp.partition.0,
                     record,
                 };
-                *budget = budget.saturating_sub(record.estimated_size());
+                budget = budget.saturating_sub(record.estimated_size());
                 records.push(record);
             }
             if let Ok(header) = BatchHeader::parse(batch)
@@ -155,7 +158,7 @@ mod tests {
     fn decoding_respects_budget_and_returns_records_before_corrupt_batch() {
         let tp = TopicPartition { topic: "t".into(), partition: PartitionIndex(0) };
         let mut range = PartitionReadState::new(0, None);
-        let mut decode = |batches: Vec<Bytes>, mut budget: usize| {
+        let mut decode = |batches: Vec<Bytes>, budget: usize| {
             let (high_watermark, log_start, leader_epoch) = (Offset(9), Offset(0), LeaderEpoch(1));
             let fetched = FetchResult {
                 batches: batches.into(),
@@ -167,7 +170,7 @@ mod tests {
                 log_start,
                 leader_epoch,
             };
-            let records = range.decode_fetched(&tp, None, &fetched, &mut budget)?;
+            let records = range.decode_fetched(&tp, None, &fetched, budget)?;
             Ok::<_, ApiError>(records.iter().map(|record| record.record.offset.0).collect::<Vec<_>>())
         };
         let corrupt = batch(2).slice(..70);

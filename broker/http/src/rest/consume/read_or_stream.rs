@@ -9,6 +9,7 @@ use http::{StatusCode, header};
 use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::time::Instant;
+use wire::error_code::ErrorCode;
 
 use super::multi_partition_reader::{DeletedUnreadRange, ReadEvent};
 use super::read_session::{
@@ -98,6 +99,8 @@ async fn read_page(mut session: ReadSession) -> Result<RecordPage, HttpProblem> 
     let (limit, started) = (session.limit.unwrap_or(DEFAULT_PAGE_SIZE), Instant::now());
     let deadline = started + session.wait;
     let (mut messages, mut missed, mut bytes, mut is_waiting) = (Vec::new(), Vec::new(), 0, false);
+    let memory = session.reader.response_memory().cloned();
+    let mut _charged_records = None;
     let is_truncated = 'reading: loop {
         session.skip_filtered();
         let mut records = match session.reader.next(deadline).await? {
@@ -128,9 +131,11 @@ async fn read_page(mut session: ReadSession) -> Result<RecordPage, HttpProblem> 
         if is_waiting && !messages.is_empty() {
             break false;
         }
-        if started.elapsed() >= PAGE_TIME_BUDGET.max(session.wait) {
+        let is_memory_short = memory.as_ref().is_some_and(|memory| bytes >= memory.allowance());
+        if is_memory_short || started.elapsed() >= PAGE_TIME_BUDGET.max(session.wait) {
             break true;
         }
+        _charged_records = memory.as_ref().and_then(|memory| memory.take(bytes));
     };
     let cursor = session.cursor_tracker.cursor();
     let next = (is_truncated && session.reader.has_more(cursor)).then(|| cursor.to_string());
@@ -149,6 +154,8 @@ fn ndjson_response(session: ReadSession) -> HttpResponse {
                 Ok(ReadEvent::MissedRange(_)) => continue,
                 Ok(ReadEvent::CaughtUp) if !session.wait.is_zero() => continue,
                 Ok(ReadEvent::CaughtUp | ReadEvent::Idle | ReadEvent::Done) => return None,
+                // The stream waits for as long as other slow clients hold the memory for responses.
+                Err(error) if error.code == ErrorCode::Overloaded => Vec::new(),
                 // Abort the connection so that the client cannot mistake a partial response for a complete
                 // one.
                 Err(error) => return Some((Err(ResponseBodyStreamError::from(error)), None)),

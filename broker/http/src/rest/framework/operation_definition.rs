@@ -376,6 +376,7 @@ fn request_context(http_request: &HttpRequest, principal: Principal, deadline: I
         trace: header_str(headers, TRACEPARENT).and_then(|parent| parent.parse().ok()),
         trace_state: trace_state(headers).into(),
         routing_scope: PartitionRoutingScope::Cluster,
+        response_memory: Some(http_request.connection.response_memory.clone()),
         ..RequestContext::anonymous("", deadline)
     }
 }

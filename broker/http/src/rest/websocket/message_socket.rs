@@ -9,6 +9,7 @@
 
 use std::time::Duration;
 
+use api::{InFlightLimiter, InFlightRequestPermit};
 use bytes::Bytes;
 use engine::runtime::BoxStream;
 use futures::{SinkExt as _, StreamExt as _};
@@ -24,6 +25,7 @@ use tokio_tungstenite::tungstenite::{Error as SocketError, Message};
 use wire::ids::{PartitionIndex, TopicPartition};
 use wire::limits::{MESSAGE_BYTES_MAX, TOPIC_NAME_LEN_MAX};
 
+use super::charged_stream::ChargedStream;
 use super::producer;
 use crate::problem_json::{HttpProblem, ProblemDocument};
 use crate::rest::consume::multi_partition_reader::DeletedUnreadRange;
@@ -110,28 +112,43 @@ impl ServerMessage {
 
 /// The server side of a WebSocket.
 pub(crate) struct ServerWebSocket {
-    stream: WebSocketStream<BoxStream>,
+    stream: WebSocketStream<ChargedStream>,
+    /// While the previous message is alive, the library reads into a new buffer. Otherwise it would keep the buffer of
+    /// the largest message until the socket closes.
+    previous_message: Option<Message>,
     /// A fragmented message is only partly sent, so no other message may follow.
     is_mid_message: bool,
 }
 
 impl ServerWebSocket {
-    pub(crate) async fn new(stream: BoxStream) -> Self {
+    pub(crate) async fn new(stream: BoxStream, in_flight: InFlightLimiter) -> Self {
         let config = WebSocketConfig::default()
             .read_buffer_size(BUFFER_BYTES)
             .write_buffer_size(BUFFER_BYTES)
             .max_message_size(Some(MESSAGE_BYTES_MAX))
             .max_frame_size(Some(MESSAGE_BYTES_MAX));
-        let stream = WebSocketStream::from_raw_socket(stream, Role::Server, Some(config)).await;
-        Self { stream, is_mid_message: false }
+        let stream = WebSocketStream::from_raw_socket(
+            ChargedStream::new(stream, in_flight),
+            Role::Server,
+            Some(config),
+        )
+        .await;
+        Self { stream, previous_message: None, is_mid_message: false }
     }
 
-    /// Returns the next message from the client, or `None` once the socket is closed.
+    /// Returns the next message from the client with the permit for its bytes, or `None` once the socket is closed.
     ///
     /// # Cancel safety
     /// Cancel safe.
-    pub(crate) async fn next(&mut self) -> Option<Result<Message, SocketError>> {
-        self.stream.next().await
+    pub(crate) async fn next(&mut self) -> Option<Result<(Message, InFlightRequestPermit), SocketError>> {
+        let next = std::future::poll_fn(|cx| {
+            let _previous = self.previous_message.take();
+            self.stream.poll_next_unpin(cx)
+        });
+        Some(next.await?.map(|message| {
+            self.previous_message = Some(message.clone());
+            (message, self.stream.get_mut().take_permit())
+        }))
     }
 
     pub(crate) async fn send(&mut self, message: &ServerMessage) -> Result<(), SocketError> {
@@ -198,7 +215,7 @@ impl ServerWebSocket {
             // and only needs a flush.
             drop(self.stream.close(close_frame(outcome)).await);
             drop(self.stream.flush().await);
-            let mut stream = self.stream.into_inner();
+            let mut stream = self.stream.into_inner().stream;
             drop(stream.shutdown().await);
             // Drain the input. Unread bytes would reset the connection, and the client would not receive the
             // close reason.

@@ -3,6 +3,7 @@
 //!
 //! A client that stops reading slows down only itself: nothing more is fetched for it until it resumes.
 
+mod charged_stream;
 pub(crate) mod group_member;
 pub(crate) mod message_socket;
 pub(crate) mod producer;
@@ -10,7 +11,10 @@ pub(crate) mod producer;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use api::{Api, RequestContext, RequestedSubscription, TopicDescription, TopicWatcher, parse_filter};
+use api::{
+    Api, InFlightLimiter, InFlightRequestPermit, RequestContext, RequestedSubscription, TopicDescription,
+    TopicWatcher, parse_filter,
+};
 use engine::runtime::BoxStream;
 use futures::FutureExt as _;
 use http::{HeaderValue, StatusCode, header};
@@ -134,8 +138,10 @@ async fn consume(req: RestRequest) -> Result<HttpResponse, HttpProblem> {
             .insert(header::SEC_WEBSOCKET_VERSION, HeaderValue::from_static(WEBSOCKET_VERSION));
         return Ok(response);
     };
-    let mut response =
-        req.http_request.upgrade("websocket", |stream, stop| run_socket(session, stream, stop).boxed());
+    let in_flight = req.http_request.in_flight();
+    let mut response = req
+        .http_request
+        .upgrade("websocket", |stream, stop| run_socket(session, stream, in_flight, stop).boxed());
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
         let headers = response.headers_mut();
         headers.insert(header::SEC_WEBSOCKET_ACCEPT, accept);
@@ -147,8 +153,13 @@ async fn consume(req: RestRequest) -> Result<HttpResponse, HttpProblem> {
 }
 
 /// Serves a WebSocket until either side closes it.
-async fn run_socket(mut session: WebSocketSession, stream: BoxStream, stop: CancellationToken) {
-    let mut socket = ServerWebSocket::new(stream).await;
+async fn run_socket(
+    mut session: WebSocketSession,
+    stream: BoxStream,
+    in_flight: InFlightLimiter,
+    stop: CancellationToken,
+) {
+    let mut socket = ServerWebSocket::new(stream, in_flight).await;
     let (member_tx, mut member_rx) = watch::channel(None);
     let (membership, api) = (session.membership.clone(), session.api.clone());
     // Heartbeats continue while the client is slow to read its records.
@@ -311,11 +322,11 @@ impl WebSocketSession {
         loop {
             tokio::select! {
                 incoming = socket.next(), if self.producer.has_capacity() => match incoming {
-                    None | Some(Ok(Message::Close(_))) => return Err(SocketError::ConnectionClosed),
+                    None | Some(Ok((Message::Close(_), _))) => return Err(SocketError::ConnectionClosed),
                     Some(Err(error)) => return Err(error),
-                    Some(Ok(message)) => {
+                    Some(Ok((message, permit))) => {
                         last_received = Instant::now();
-                        if let Some(failed) = self.handle_message(&message) {
+                        if let Some(failed) = self.handle_message(&message, permit) {
                             socket.send(&failed).await?;
                         }
                     }
@@ -391,6 +402,8 @@ impl WebSocketSession {
     ) -> Result<(), SocketError> {
         match event {
             Ok(ReadEvent::Records(records)) => {
+                let bytes = records.iter().map(RecordWithTopicPartition::estimated_size).sum();
+                let _memory = self.reader.response_memory().and_then(|memory| memory.take(bytes));
                 let mut records = VecDeque::from(records);
                 while !records.is_empty() {
                     let chunk = self.decoder.decode_chunk(&mut records, DECODE_CHUNK_RECORDS).await;
@@ -438,19 +451,19 @@ impl WebSocketSession {
     }
 
     /// Handles a WebSocket message from the client. Returns the error message to send back, if any.
-    fn handle_message(&mut self, message: &Message) -> Option<ServerMessage> {
+    fn handle_message(&mut self, message: &Message, permit: InFlightRequestPermit) -> Option<ServerMessage> {
         let text: &[u8] = match message {
             Message::Text(text) => text.as_bytes(),
             Message::Binary(bytes) => bytes,
             _ => return None,
         };
-        let problem = self.handle_request(text).err()?;
+        let problem = self.handle_request(text, permit).err()?;
         let id = serde_json::from_slice(text).map_or(Value::Null, |ClientMessageId { id }| id);
         Some(ServerMessage::failed(&problem, id))
     }
 
     /// Parses and executes an `ack` or `produce` request.
-    fn handle_request(&mut self, text: &[u8]) -> Result<(), HttpProblem> {
+    fn handle_request(&mut self, text: &[u8], permit: InFlightRequestPermit) -> Result<(), HttpProblem> {
         let request: ClientMessage = json_body_parser::parse(text)?;
         if request.ack.is_none() && request.produce.is_none() {
             return Err(HttpProblem::invalid(
@@ -477,7 +490,7 @@ impl WebSocketSession {
             membership.acks.add(tp, offset.saturating_add(1))?;
         }
         if let Some(new_record) = request.produce {
-            self.producer.push(new_record, request.id, text.len())?;
+            self.producer.push(new_record, request.id, text.len(), permit)?;
         }
         Ok(())
     }

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use api::{Api, RequestContext};
+use api::{Api, InFlightRequestPermit, RequestContext};
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
@@ -48,6 +48,7 @@ struct PendingWrite {
     message: ValidatedProduceRecord,
     id: Value,
     bytes: usize,
+    _permit: InFlightRequestPermit,
 }
 
 /// A completed produce request.
@@ -77,8 +78,9 @@ impl WebSocketProducer {
         request: ProduceRecordBody,
         id: Value,
         bytes: usize,
+        permit: InFlightRequestPermit,
     ) -> Result<(), HttpProblem> {
-        let pending = PendingWrite { message: request.into_outgoing()?, id, bytes };
+        let pending = PendingWrite { message: request.into_outgoing()?, id, bytes, _permit: permit };
         self.count += 1;
         self.bytes += bytes;
         match self.topics.get_mut(&pending.message.topic) {

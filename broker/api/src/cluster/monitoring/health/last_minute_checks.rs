@@ -21,6 +21,8 @@ const MIN_SUCCESS_RATE: f64 = 0.95;
 const MIN_EVALUATED_RECORDS: u64 = 20;
 /// The broker is degraded if its open connections exceed this percentage of the connection limit.
 const CONNECTION_WARNING_PERCENT: u64 = 90;
+/// The broker is degraded if a read has waited this long for the memory of its response.
+const LONG_MEMORY_WAIT: Duration = Duration::from_secs(5);
 
 /// Number of failing webhook endpoints that is always tolerated, however few endpoints there are in total.
 const TOLERATED_FAILING_ENDPOINTS: u64 = 2;
@@ -49,6 +51,7 @@ pub(super) struct HealthCounters {
     pub(super) failed: u64,
     pub(super) connections: u64,
     pub(super) connection_errors: u64,
+    pub(super) slow_readers_closed: u64,
     pub(super) push_requests: u64,
     pub(super) push_succeeded: u64,
     pub(super) cache_hits: u64,
@@ -66,6 +69,7 @@ impl HealthCounters {
             failed: self.failed.saturating_sub(before.failed),
             connections: self.connections.saturating_sub(before.connections),
             connection_errors: self.connection_errors.saturating_sub(before.connection_errors),
+            slow_readers_closed: self.slow_readers_closed.saturating_sub(before.slow_readers_closed),
             push_requests: self.push_requests.saturating_sub(before.push_requests),
             push_succeeded: self.push_succeeded.saturating_sub(before.push_succeeded),
             cache_hits: self.cache_hits.saturating_sub(before.cache_hits),
@@ -195,8 +199,13 @@ impl LastMinuteCounterDeltas {
             })
     }
 
-    /// Evaluates the number of open connections against the limit.
-    pub(super) fn evaluate_connections(self, open: u64, max: u64) -> ComponentHealth {
+    /// Evaluates the number of open connections against the limit, and the memory of their unread responses.
+    pub(super) fn evaluate_connections(
+        self,
+        open: u64,
+        max: u64,
+        longest_memory_wait: Duration,
+    ) -> ComponentHealth {
         let threshold = max.saturating_mul(CONNECTION_WARNING_PERCENT) / 100;
         ComponentHealth::new(json!({ "open": open, "max": max }))
             .rates(json!({
@@ -208,6 +217,11 @@ impl LastMinuteCounterDeltas {
                 let message = format!(
                     "{open} connections are open, and limits.connections and the open file limit allow {max}"
                 );
+                HealthCondition::warning(Code::BrokerOverloaded, message)
+            })
+            .report_if(self.counts.slow_readers_closed > 0 || longest_memory_wait >= LONG_MEMORY_WAIT, || {
+                let message = "slow consumers hold the memory for responses, so they wait for each other or are \
+                               disconnected: give this broker more memory";
                 HealthCondition::warning(Code::BrokerOverloaded, message)
             })
     }
@@ -266,7 +280,22 @@ mod tests {
 
     #[test]
     fn connections_near_their_limit_degrade_the_broker() {
-        assert_eq!(recent_counts(0, 0).evaluate_connections(90, 100).health, HealthLevel::Healthy);
-        assert_eq!(recent_counts(0, 0).evaluate_connections(91, 100).health, HealthLevel::Degraded);
+        assert_eq!(
+            recent_counts(0, 0).evaluate_connections(90, 100, Duration::ZERO).health,
+            HealthLevel::Healthy
+        );
+        assert_eq!(
+            recent_counts(0, 0).evaluate_connections(91, 100, Duration::ZERO).health,
+            HealthLevel::Degraded
+        );
+    }
+
+    #[test]
+    fn lasting_shortage_of_response_memory_degrades_the_broker() {
+        let mut recent = recent_counts(0, 0);
+        assert_eq!(recent.evaluate_connections(1, 100, LONG_MEMORY_WAIT / 2).health, HealthLevel::Healthy);
+        assert_eq!(recent.evaluate_connections(1, 100, LONG_MEMORY_WAIT).health, HealthLevel::Degraded);
+        recent.counts.slow_readers_closed = 1;
+        assert_eq!(recent.evaluate_connections(1, 100, Duration::ZERO).health, HealthLevel::Degraded);
     }
 }

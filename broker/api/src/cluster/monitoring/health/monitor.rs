@@ -97,7 +97,7 @@ impl Api {
 
     pub(super) fn connections_health(&self, recent: LastMinuteCounterDeltas) -> ComponentHealth {
         let (open, max) = self.access.connections().usage();
-        recent.evaluate_connections(open, max)
+        recent.evaluate_connections(open, max, self.access.connections.responses.longest_wait())
     }
 
     pub(super) fn push_health(&self, recent: LastMinuteCounterDeltas) -> ComponentHealth {
@@ -129,6 +129,7 @@ impl Api {
             failed: metrics.messages_failed_by_broker.get(),
             connections: metrics.connections.get(),
             connection_errors: metrics.connection_errors.get(),
+            slow_readers_closed: metrics.slow_readers_closed.get(),
             push_requests: push.requests,
             push_succeeded: push.succeeded,
             cache_hits: reads.0,

@@ -1,0 +1,318 @@
+//! Charges responses to the broker's memory budget, from the read of their records until the client has them.
+//!
+//! While memory is short, responses shrink to one batch. If even those do not fit, reads wait. A frontend puts a
+//! [`ResponseMemory`] into the context of a request, and passes the encoded response through
+//! [`ResponseMemory::attach`].
+
+mod limiter;
+#[cfg(test)]
+mod tests;
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bytes::Bytes;
+use disk::locked;
+use engine::partition::FetchResult;
+use engine::runtime::{MemoryReservation, MemoryUse};
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+use wire::api_error::ApiError;
+use wire::error_code::ErrorCode;
+
+use self::limiter::ReaderConnection;
+pub(crate) use self::limiter::ResponseLimiter;
+pub use self::limiter::ResponseReservation;
+use crate::RequestContext;
+use crate::access::AccessLayer;
+
+/// A response of this size fits into the socket's buffer, so it is not charged and never waits.
+const SMALL_RESPONSE_BYTES: usize = 16 << 10;
+/// Responses do not shrink below these sizes.
+const MIN_READ_BYTES: usize = 128 << 10;
+const MIN_DECODED_BYTES: usize = 2 << 20;
+/// One read takes at most this fraction of the free memory.
+const FREE_MEMORY_DIVISOR: usize = 4;
+/// A waiting read checks this often for overdue responses, and for memory that queues have returned.
+const RECHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// A wait ends this long before the request's deadline, so that the client gets the reason.
+const DEADLINE_MARGIN: Duration = Duration::from_secs(1);
+
+/// The memory of one request's response, or of the next message of a stream. Cheap to clone.
+#[derive(Debug, Clone)]
+pub struct ResponseMemory {
+    connection: Arc<ReaderConnection>,
+    pending: Arc<Mutex<PendingResponse>>,
+}
+
+/// Records that have been read, but not yet encoded.
+#[derive(Debug, Default)]
+struct PendingResponse {
+    reservation: Option<ResponseReservation>,
+    /// True if `reservation` was granted to a waiting read, which has not used it yet.
+    is_granted: bool,
+    /// True if the next message answers a read, and so shows the speed of the client.
+    is_read: bool,
+}
+
+impl ResponseLimiter {
+    /// Returns the memory of the responses on a new connection, which closes when `close` is cancelled.
+    pub(crate) fn add_connection(self: &Arc<Self>, close: CancellationToken) -> ResponseMemory {
+        let connection = Arc::new(ReaderConnection::new(self.clone(), close));
+        ResponseMemory { connection, pending: Arc::default() }
+    }
+
+    /// Returns the memory of a response to another broker, which never keeps it waiting for a client.
+    pub(crate) fn for_peer(self: &Arc<Self>) -> ResponseMemory {
+        // A peer link is never closed for its memory, and is not counted as closed.
+        let close = CancellationToken::new();
+        close.cancel();
+        let memory = self.add_connection(close);
+        locked(&memory.connection.history).has_read_promptly = true;
+        memory
+    }
+
+    /// Charges a response to another broker until it is sent.
+    pub(crate) fn attach_for_peer(self: &Arc<Self>, message: Bytes) -> Bytes {
+        if message.len() > SMALL_RESPONSE_BYTES { self.for_peer().attach(message) } else { message }
+    }
+
+    /// Returns an empty reservation for [`ResponseLimiter::limit_read`].
+    pub(crate) fn read_reservation(&self) -> MemoryReservation {
+        self.budget.reservation(MemoryUse::Responses)
+    }
+
+    /// Returns the size limit of a read that wants `max_bytes`, for a response that already has the bytes of
+    /// `reservation`. What it takes of the free memory is added to `reservation`, so that concurrent reads get less.
+    pub(crate) fn limit_read(&self, reservation: &mut MemoryReservation, max_bytes: usize) -> usize {
+        let used = reservation.bytes();
+        let reserved = max_bytes.min(((self.free_bytes() + used) / FREE_MEMORY_DIVISOR).saturating_sub(used));
+        let min_bytes = MIN_READ_BYTES.saturating_sub(used);
+        reservation.resize(used + reserved);
+        reserved.max(min_bytes).min(max_bytes)
+    }
+}
+
+impl ResponseMemory {
+    /// Returns the memory of another request on the same connection.
+    #[must_use]
+    pub fn for_next_request(&self) -> Self {
+        Self { connection: self.connection.clone(), pending: Arc::default() }
+    }
+
+    /// The size that a response should not exceed now, unless it has only one batch.
+    #[must_use]
+    pub fn allowance(&self) -> usize {
+        (self.limiter().free_bytes() / FREE_MEMORY_DIVISOR).max(MIN_READ_BYTES)
+    }
+
+    /// The size that the decoded records of a response should not exceed now. The rest of a batch is read and decoded
+    /// again, so this does not shrink as far as [`ResponseMemory::allowance`].
+    #[must_use]
+    pub fn decoded_allowance(&self) -> usize {
+        self.allowance().max(MIN_DECODED_BYTES)
+    }
+
+    /// Charges an encoded message instead of the records that were read for it, until the result is dropped.
+    #[must_use]
+    pub fn take(&self, bytes: usize) -> Option<ResponseReservation> {
+        let PendingResponse { reservation, is_read, .. } = std::mem::take(&mut *locked(&self.pending));
+        if is_read {
+            // The client can ask for more only after it has read this message. If it is slow, that takes precedence.
+            locked(&self.connection.history).has_read_promptly = true;
+        }
+        if bytes <= SMALL_RESPONSE_BYTES {
+            return None;
+        }
+        let Some(mut reservation) = reservation else {
+            return Some(self.limiter().reserve(&self.connection, bytes));
+        };
+        reservation.resize(bytes);
+        Some(reservation)
+    }
+
+    /// Like [`ResponseMemory::take`], until the last slice of the returned message is dropped.
+    #[must_use]
+    pub fn attach(&self, message: Bytes) -> Bytes {
+        match self.take(message.len()) {
+            Some(reservation) => Bytes::from_owner(ChargedMessage { message, _reservation: reservation }),
+            None => message,
+        }
+    }
+
+    /// Charges records that must be sent whatever is free, such as leased ones.
+    pub(crate) fn charge(&self, bytes: usize) {
+        let mut pending = locked(&self.pending);
+        let is_granted = std::mem::take(&mut pending.is_granted);
+        match &mut pending.reservation {
+            Some(granted) if is_granted => granted.resize(bytes),
+            Some(earlier) => earlier.resize(earlier.bytes() + bytes),
+            None if bytes <= SMALL_RESPONSE_BYTES => {}
+            None => pending.reservation = Some(self.limiter().reserve(&self.connection, bytes)),
+        }
+    }
+
+    /// Charges records that were read. If it returns false, the caller must drop them.
+    pub(crate) fn try_charge(&self, bytes: usize) -> bool {
+        if bytes == 0 {
+            return true;
+        }
+        if bytes > SMALL_RESPONSE_BYTES && !self.is_granted() {
+            let Some(reservation) = self.limiter().try_reserve(&self.connection, bytes) else {
+                return false;
+            };
+            if let empty @ None = &mut locked(&self.pending).reservation {
+                *empty = Some(reservation);
+                return true;
+            }
+        }
+        self.charge(bytes);
+        true
+    }
+
+    /// Releases the records of the request's previous read.
+    pub(crate) fn release(&self) {
+        let previous = std::mem::replace(
+            &mut *locked(&self.pending),
+            PendingResponse { is_read: true, ..PendingResponse::default() },
+        );
+        drop(previous);
+    }
+
+    /// Starts a read. If the connection's previous read was refused, waits until its records can be charged. Returns
+    /// false if that is not the case by `until`. Cancel safe.
+    pub(crate) async fn begin_read(&self, context: &RequestContext, until: Instant) -> bool {
+        self.release();
+        let refused = {
+            let mut history = locked(&self.connection.history);
+            history.client = (context.host, context.client_id.clone());
+            history.refused
+        };
+        let Some(refused) = refused else { return true };
+        loop {
+            let recheck_at = until.min(Instant::now() + RECHECK_INTERVAL);
+            if let Some(reservation) = self.limiter().wait(&self.connection, refused, recheck_at).await {
+                let mut pending = locked(&self.pending);
+                (pending.reservation, pending.is_granted) = (Some(reservation), true);
+                locked(&self.connection.history).refused = None;
+                return true;
+            }
+            if recheck_at == until {
+                return false;
+            }
+        }
+    }
+
+    /// Reserves memory for a read of up to `max_bytes` that cannot be undone. Returns the size limit of the read, or
+    /// `None` if the connection has got no memory by `until`. Cancel safe.
+    async fn reserve_ahead(
+        &self,
+        context: &RequestContext,
+        max_bytes: usize,
+        until: Instant,
+    ) -> Option<usize> {
+        if !self.begin_read(context, until).await {
+            return None;
+        }
+        let max_bytes = max_bytes.min(self.allowance());
+        if !self.is_granted() && !self.try_charge(max_bytes) && !self.begin_read(context, until).await {
+            return None;
+        }
+        locked(&self.pending).is_granted = true;
+        Some(max_bytes)
+    }
+
+    /// True if memory is reserved for the next read, which therefore must not wait for new records.
+    pub(crate) fn is_granted(&self) -> bool {
+        locked(&self.pending).is_granted
+    }
+
+    /// True if the connection's next read waits for memory.
+    pub(crate) fn was_refused(&self) -> bool {
+        locked(&self.connection.history).refused.is_some()
+    }
+
+    /// Fails the partitions of a forwarded fetch if their records cannot be charged.
+    pub(crate) fn charge_or_fail(&self, results: &mut [Result<FetchResult, ApiError>]) {
+        let batches = results.iter().flatten().flat_map(|fetched| &fetched.batches);
+        if !self.try_charge(batches.map(Bytes::len).sum()) {
+            results.fill(Err(no_response_memory_error()));
+        }
+    }
+
+    fn limiter(&self) -> &ResponseLimiter {
+        &self.connection.limiter
+    }
+}
+
+impl AccessLayer {
+    /// Waits until the client has memory for leased records, and returns the size limit for them. Returns `None` if it
+    /// has none by `until`. The caller then charges the records, or releases the memory. Cancel safe.
+    pub(crate) async fn begin_receive(
+        &self,
+        context: &RequestContext,
+        max_bytes: usize,
+        until: Instant,
+    ) -> Option<usize> {
+        let Some(memory) = &context.response_memory else { return Some(max_bytes) };
+        tokio::select! {
+            biased;
+            max_bytes = memory.reserve_ahead(context, max_bytes, until) => max_bytes,
+            () = self.stopping() => None,
+        }
+    }
+
+    /// Returns the result of a wait for memory, or false once the broker is stopping.
+    pub(crate) async fn unless_stopping(&self, has_memory: impl Future<Output = bool>) -> bool {
+        tokio::select! {
+            biased;
+            has_memory = has_memory => has_memory,
+            () = self.stopping() => false,
+        }
+    }
+}
+
+impl RequestContext {
+    /// Repeats a read until its result, of which `size` returns the bytes, fits into the memory for responses.
+    ///
+    /// # Errors
+    /// The error of `read`; `Overloaded` if the result does not fit before the deadline.
+    pub(crate) async fn read_within_memory<T, F: Future<Output = Result<T, ApiError>>>(
+        &self,
+        mut read: impl FnMut() -> F,
+        size: impl Fn(&T) -> usize,
+    ) -> Result<T, ApiError> {
+        let Some(memory) = &self.response_memory else { return read().await };
+        while memory.begin_read(self, self.memory_deadline()).await {
+            let result = read().await?;
+            if memory.try_charge(size(&result)) {
+                return Ok(result);
+            }
+        }
+        Err(no_response_memory_error())
+    }
+
+    /// The time until which the request waits for the memory of its response.
+    pub(crate) fn memory_deadline(&self) -> Instant {
+        self.deadline.checked_sub(DEADLINE_MARGIN).unwrap_or(self.deadline)
+    }
+}
+
+/// The error of a read that has waited for memory until its deadline.
+pub(crate) fn no_response_memory_error() -> ApiError {
+    ApiError::new(ErrorCode::Overloaded, "the broker has no memory for this response")
+        .reason("responses that clients have not read yet may use an eighth of the broker's memory")
+        .hint("try again; if this lasts, give the broker more memory, or let slow consumers fetch smaller batches")
+        .retry_after_ms(100)
+}
+
+struct ChargedMessage {
+    message: Bytes,
+    _reservation: ResponseReservation,
+}
+
+impl AsRef<[u8]> for ChargedMessage {
+    fn as_ref(&self) -> &[u8] {
+        &self.message
+    }
+}
