@@ -21,6 +21,7 @@ use wire::ids::{PartitionIndex, TopicId, TopicIdPartition, TopicPartition};
 
 use crate::altair_source::AltairSource;
 use crate::fetch_queue::FetchQueue;
+use crate::mirror_memory::MirrorMemory;
 use crate::progress::ProgressTable;
 use crate::schema_conflicts::SchemaConflicts;
 use crate::source::{
@@ -69,6 +70,7 @@ impl SourceClient {
 pub(crate) struct MirrorContext {
     pub(crate) api: Api,
     pub(crate) random: Random,
+    pub(crate) memory: MirrorMemory,
     pub(crate) images: watch::Receiver<Arc<MetadataImage>>,
     pub(crate) id: MirrorId,
     pub(crate) spec: MirrorSpec,

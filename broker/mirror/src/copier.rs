@@ -11,7 +11,6 @@ use futures::future::{AbortHandle, abortable, join};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
 use mutant::Mutant;
-use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
@@ -20,6 +19,7 @@ use wire::record::{BatchHeader, RecordError, dense, records_in, retain_records, 
 
 use crate::context::{CopiedTopic, CopyError, MirrorContext, POLL_INTERVAL, call_source, not_ready};
 use crate::fetch_queue::FetchKind;
+use crate::mirror_memory::BufferedBytes;
 use crate::progress::LagTracker;
 use crate::schemas;
 use crate::source::{FetchPosition, FetchedPartition};
@@ -217,10 +217,7 @@ impl<'a> PartitionCopier<'a> {
         Ok((log, epoch))
     }
 
-    async fn append(
-        &self,
-        pending: Option<(CopiedChunk, Option<OwnedSemaphorePermit>)>,
-    ) -> Result<(), CopyError> {
+    async fn append(&self, pending: Option<(CopiedChunk, Option<BufferedBytes>)>) -> Result<(), CopyError> {
         let Some((chunk, _permit)) = pending else { return Ok(()) };
         let (offset, deadline) = (chunk.offset.0, self.context.local_request()?.deadline);
         let appended = self.context.api.mirrors.append_copy(self.id, chunk, deadline).await;

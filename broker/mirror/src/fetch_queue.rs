@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot};
 use tokio::time::sleep;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
+use crate::mirror_memory::BufferedBytes;
 use crate::source::{FetchPosition, FetchedPartition};
 
 const QUEUE_CAPACITY: usize = 4_096;
@@ -22,8 +23,8 @@ pub(crate) enum FetchKind {
     Bounds,
 }
 
-/// A fetched partition, with the permit that counts its batches against the mirror's memory limit.
-pub(crate) type FetchResponse = Result<(FetchedPartition, Option<OwnedSemaphorePermit>), ApiError>;
+/// A fetched partition, with the permit that counts its batches against the memory budget.
+pub(crate) type FetchResponse = Result<(FetchedPartition, Option<BufferedBytes>), ApiError>;
 
 pub(crate) struct QueuedFetch {
     pub(crate) kind: FetchKind,

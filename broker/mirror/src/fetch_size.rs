@@ -6,7 +6,7 @@ use crate::source::SOURCE_TIMEOUT;
 
 /// Size limit of a response. One request per round trip of 100 ms then carries 80 MiB/s.
 const MAX_FETCH_BYTES: u32 = 8 << 20;
-const MIN_FETCH_BYTES: u32 = 256 << 10;
+pub(crate) const MIN_FETCH_BYTES: u32 = 256 << 10;
 /// The timeout once the size has been reduced. A response has at least one batch, which can exceed any size limit.
 pub(crate) const SLOW_FETCH_TIMEOUT: Duration = Duration::from_secs(60);
 

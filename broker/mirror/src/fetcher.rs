@@ -1,13 +1,12 @@
 //! The fetcher, which combines the fetches of a mirror's partitions into requests to the source's brokers.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, Fuse, FusedFuture as _};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 use wire::api_error::ApiError;
 
@@ -17,8 +16,6 @@ use crate::fetch_size::FetchSize;
 use crate::schemas;
 use crate::source::{FetchPosition, SourceFetch, SourceMetadata};
 
-/// Limit on the fetched bytes that wait to be appended, per mirror and broker.
-const MAX_BUFFERED_BYTES: u32 = 64 << 20;
 /// Concurrent requests per source broker and [`FetchKind`]. With several, a partition whose append has just
 /// finished does not wait for a long poll of idle partitions.
 const MAX_IN_FLIGHT: usize = 3;
@@ -40,7 +37,6 @@ struct RouteState {
 
 /// Serves the fetches in `queue` until the future is dropped.
 pub(crate) async fn run(context: &MirrorContext, mut queue: mpsc::Receiver<QueuedFetch>) {
-    let budget = Arc::new(Semaphore::new(MAX_BUFFERED_BYTES as usize));
     let mut routes: BTreeMap<Route, RouteState> = BTreeMap::new();
     let mut requests: FuturesUnordered<BoxFuture<'_, (Route, RequestOutcome, Duration)>> =
         FuturesUnordered::new();
@@ -82,8 +78,7 @@ pub(crate) async fn run(context: &MirrorContext, mut queue: mpsc::Receiver<Queue
             while state.in_flight < MAX_IN_FLIGHT && !state.waiting.is_empty() {
                 let count = state.waiting.len().min(MAX_PARTITIONS_PER_REQUEST);
                 let fetches = state.waiting.drain(..count).collect();
-                requests
-                    .push(send_request(context, route.clone(), fetches, state.size, budget.clone()).boxed());
+                requests.push(send_request(context, route.clone(), fetches, state.size).boxed());
                 state.in_flight += 1;
             }
         }
@@ -115,9 +110,13 @@ async fn send_request(
     (address, kind): Route,
     mut fetches: Vec<QueuedFetch>,
     size: FetchSize,
-    budget: Arc<Semaphore>,
 ) -> (Route, RequestOutcome, Duration) {
-    let (max_bytes, started_at) = (size.max_bytes(), Instant::now());
+    // Waiting here keeps the request in flight, which stops further fetches from this broker.
+    let (max_bytes, _in_flight) = match kind {
+        FetchKind::Records => context.memory.reserve_fetch(size.max_bytes()).await,
+        FetchKind::Tail | FetchKind::Bounds => (size.max_bytes(), context.memory.charge(0)),
+    };
+    let started_at = Instant::now();
     // The first partitions can fill the response, so each must get its turn.
     let first = context.random.range(0..fetches.len() as u64);
     fetches.rotate_left(usize::try_from(first).unwrap_or_default());
@@ -156,9 +155,7 @@ async fn send_request(
     };
     for (fetch, result) in fetches.into_iter().zip(results) {
         let bytes = result.as_ref().map_or(0, |fetched| fetched.batches.len());
-        let bytes = u32::try_from(bytes).unwrap_or(u32::MAX).min(MAX_BUFFERED_BYTES);
-        // Waiting here keeps the request in flight, which stops further fetches from this broker.
-        let permit = if bytes == 0 { None } else { budget.clone().acquire_many_owned(bytes).await.ok() };
+        let permit = (bytes > 0).then(|| context.memory.charge(bytes));
         let _ = fetch.response.send(result.map(|fetched| (fetched, permit)));
     }
     ((address, kind), outcome, duration)

@@ -22,6 +22,7 @@ mod fetch_size;
 mod fetcher;
 mod group_offsets;
 mod metrics;
+mod mirror_memory;
 mod progress;
 mod queue_options;
 mod queues;

@@ -18,6 +18,7 @@ use wire::error_code::ErrorCode;
 use crate::context::{MirrorContext, SourceClient, call_source};
 use crate::fetch_queue::FetchQueue;
 use crate::metrics::{MirrorMetrics, TopicSample};
+use crate::mirror_memory::MirrorMemory;
 use crate::progress::ProgressTable;
 use crate::source::OpenSource;
 use crate::{controller, copier, fetcher, schemas, source_listing, users};
@@ -114,6 +115,7 @@ impl Supervisor {
             SourceClient::open(&mirror.spec, &self.env, self.open_kafka).map(|source| MirrorContext {
                 api: self.api.clone(),
                 random: self.env.random.clone(),
+                memory: MirrorMemory::new(self.env.memory.clone()),
                 images: self.api.mirrors.watch(),
                 id: mirror.id,
                 spec: mirror.spec.clone(),

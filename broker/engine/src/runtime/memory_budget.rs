@@ -24,12 +24,20 @@ pub enum MemoryUse {
     QueueState,
     /// Records in flight to webhook endpoints.
     Webhooks,
+    /// Records that mirrors are fetching, or have not yet appended.
+    Mirrors,
 }
 
 impl MemoryUse {
     /// Every use, in the order of its declaration.
-    pub const ALL: [Self; 5] =
-        [Self::Requests, Self::Responses, Self::QueueReadAhead, Self::QueueState, Self::Webhooks];
+    pub const ALL: [Self; 6] = [
+        Self::Requests,
+        Self::Responses,
+        Self::QueueReadAhead,
+        Self::QueueState,
+        Self::Webhooks,
+        Self::Mirrors,
+    ];
 }
 
 /// Counts the bytes of each [`MemoryUse`] against its limit. Cheap to clone.
@@ -72,7 +80,7 @@ impl MemoryBudget {
                     let share = part(8).min(MAX_TRANSIT_BYTES).max(size(min_request_bytes));
                     (share, share)
                 }
-                MemoryUse::Responses => (part(32), part(8).min(MAX_TRANSIT_BYTES)),
+                MemoryUse::Responses | MemoryUse::Mirrors => (part(32), part(8).min(MAX_TRANSIT_BYTES)),
                 MemoryUse::QueueReadAhead | MemoryUse::Webhooks => {
                     (part(32), part(16).min(MAX_TRANSIT_BYTES / 2))
                 }
@@ -186,13 +194,13 @@ mod tests {
     }
 
     #[test]
-    fn every_use_keeps_its_share_and_together_they_take_three_eighths() {
+    fn every_use_keeps_its_share_and_together_they_take_two_fifths() {
         for first in 0..MemoryUse::ALL.len() {
             let budget = MemoryBudget::new(512 << 20, 0);
             let uses = MemoryUse::ALL.into_iter().cycle().skip(first).take(MemoryUse::ALL.len());
             let reservations: Vec<_> = uses.map(|memory_use| exhaust(&budget, memory_use)).collect();
             assert!(reservations.iter().all(|reservation| reservation.bytes() >= 16 * MIB));
-            assert_eq!(reservations.iter().map(MemoryReservation::bytes).sum::<usize>(), 192 * MIB);
+            assert_eq!(reservations.iter().map(MemoryReservation::bytes).sum::<usize>(), 208 * MIB);
         }
     }
 
