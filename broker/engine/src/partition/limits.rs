@@ -34,7 +34,7 @@ impl Replica {
         let count_recent = || producers.count_active_since(kind, self.core().now_ms() - RETRY_WINDOW_MS);
         [
             PRODUCERS.usage_with_eviction(producers.count(kind), count_recent),
-            ABORTED_TRANSACTIONS.usage(aborted),
+            self.aborted_transaction_limit().usage(aborted),
             SEGMENTS.usage(segments),
             REMOTE_SEGMENTS.usage(remote.len()),
             SKIPPED_RANGES.usage(remote.skipped().len()),

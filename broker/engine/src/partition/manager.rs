@@ -30,7 +30,7 @@ use super::storage::{
     compaction_scheduler, deleted_prefix, disk_watchdog, erasure, flush, retention, wal_file_cleaner,
     write_back,
 };
-use super::transaction::marker_writer;
+use super::transaction::{aborted_limit, marker_writer};
 use crate::runtime::{FileDescriptorBudget, MemoryBudget};
 
 /// Maximum number of concurrent leadership transfers during shutdown.
@@ -67,6 +67,7 @@ impl PartitionManager {
         scrub::peer_service::register(&shared);
         tasks.spawn("scrub", scrub::background::run(shared.clone(), stop));
         producer_expiry::spawn(&shared);
+        aborted_limit::spawn(&shared);
         tasks.spawn_until_stopped("gap-report", gap_report::run(shared.clone()));
         if shared.remote.is_configured() {
             shared.remote.spawn_probes(&tasks);

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
 use disk::locked;
@@ -118,6 +118,8 @@ pub(crate) struct PartitionManagerContext {
     /// Two permits for each worker thread, so that they run out only if writes to segments stall.
     pub(crate) apply_permits: Arc<tokio::sync::Semaphore>,
     pub(crate) sequence_conflicts: Arc<AtomicU64>,
+    /// The limit of each partition, which depends on the aborted transactions of all.
+    pub(crate) max_aborted_transactions: Arc<AtomicUsize>,
     /// When the last non-empty flush finished.
     pub(crate) last_flush: Mutex<Option<Instant>>,
     /// False if the filesystem does not support hard links or holes.
@@ -193,6 +195,7 @@ impl PartitionManagerContext {
             scrub: BrokerScrubState::default(),
             dirty: Arc::default(),
             sequence_conflicts: Arc::default(),
+            max_aborted_transactions: Arc::new(super::limits::ABORTED_TRANSACTIONS.max.into()),
             apply_permits: Arc::new(tokio::sync::Semaphore::new(
                 2 * tokio::runtime::Handle::current().metrics().num_workers(),
             )),

@@ -255,6 +255,8 @@ pub(crate) struct ReplicaLogEnv {
     pub apply_permits: Arc<tokio::sync::Semaphore>,
     /// Counts the producers that have begun to reuse sequence numbers, in the entries that this broker proposed.
     pub sequence_conflicts: Arc<AtomicU64>,
+    /// The number of aborted transactions at which a leader opens no further transaction.
+    pub max_aborted_transactions: Arc<std::sync::atomic::AtomicUsize>,
     /// Receives the gaps that this replica applies.
     pub unreported_gaps: Arc<UnreportedGaps>,
     /// Notified when stored records turn out to be corrupt.

@@ -153,6 +153,7 @@ async fn open_intact_log(
             dirty: shared.dirty.clone(),
             apply_permits: shared.apply_permits.clone(),
             sequence_conflicts: shared.sequence_conflicts.clone(),
+            max_aborted_transactions: shared.max_aborted_transactions.clone(),
             unreported_gaps: shared.unreported_gaps.clone(),
             corruption_found: shared.corruption_found.clone(),
             repair_requested: shared.scrub.repair_requested.clone(),

@@ -8,7 +8,6 @@ use wire::ids::ProducerId;
 use super::state::{OngoingTransaction, TransactionChange, TransactionEnd, encode_changes};
 use crate::metadata::feature_level;
 use crate::partition::apply::command::Command;
-use crate::partition::limits::ABORTED_TRANSACTIONS;
 use crate::partition::produce::batch_result::BatchOutcome;
 use crate::partition::replica::Replica;
 use crate::transaction::ProducerIdentity;
@@ -47,7 +46,7 @@ impl Replica {
         deadline: Instant,
     ) -> Result<(), ApiError> {
         if self.core().metadata.image().feature_level >= feature_level::STATE_LIMITS {
-            ABORTED_TRANSACTIONS.check(self.core().log.aborted().len(), 1)?;
+            self.aborted_transaction_limit().check(self.core().log.aborted().len(), 1)?;
         }
         let reply = self
             .propose_transaction_changes(&[TransactionChange::Open { producer, number }], deadline)
