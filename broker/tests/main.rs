@@ -26,6 +26,7 @@ mod queues;
 mod remote_reads;
 mod remote_storage;
 mod resource_usage;
+mod response_memory;
 mod rest;
 mod retention_clock;
 mod sdk;

@@ -44,11 +44,13 @@ class IncidentSize:
     failed_jobs: int
     large_requests: int
     request_bytes: int
+    tolerated_mib: int
+    """The free memory in the allocator, which a small load cannot outweigh."""
 
 
-QUICK = IncidentSize(backlog_mib=60, slow_readers=20, failed_jobs=20_000, large_requests=8, request_bytes=4 * MIB)
+QUICK = IncidentSize(backlog_mib=60, slow_readers=20, failed_jobs=20_000, large_requests=8, request_bytes=4 * MIB, tolerated_mib=32)
 FULL = IncidentSize(
-    backlog_mib=480, slow_readers=100, failed_jobs=1_000_000, large_requests=50, request_bytes=8 * MIB
+    backlog_mib=480, slow_readers=100, failed_jobs=1_000_000, large_requests=50, request_bytes=8 * MIB, tolerated_mib=0
 )
 
 
@@ -222,7 +224,9 @@ class Incidents:
 
         def check(broker: int) -> None:
             sample = self.cluster.measure(broker)
-            require(sample["explained_mib"] >= MIN_EXPLAINED * sample["memory_mib"], f"{broker}: {sample}")
+            minimum = MIN_EXPLAINED * (sample["memory_mib"] - self.size.tolerated_mib)
+            sizes = {name: round(value) for name, value in sample.items() if name.endswith("_mib")}
+            require(sample["explained_mib"] >= minimum, f"the metrics of broker {broker} show too little: {sizes}")
 
         for broker in BROKERS:
             eventually(partial(check, broker), timeout_secs=60)

@@ -38,6 +38,8 @@ pub struct WalMetrics {
     pub pool_files: U64Gauge,
     /// Total bytes of entries cached in memory.
     pub cached_bytes: U64Gauge,
+    /// Size of the buffer in which writes are assembled. It is not registered under a name of its own.
+    pub buffer_bytes: U64Gauge,
     /// Number of checkpoints written.
     pub checkpoints: Counter,
 }
@@ -56,6 +58,7 @@ impl Default for WalMetrics {
             files: U64Gauge::default(),
             pool_files: U64Gauge::default(),
             cached_bytes: U64Gauge::default(),
+            buffer_bytes: U64Gauge::default(),
             checkpoints: Counter::default(),
         }
     }

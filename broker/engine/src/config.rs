@@ -430,7 +430,9 @@ section! {
     pub struct LimitsConfig = "limits" {
         /// Maximum number of open client connections, including those of Kafka clients. Capped at half of the
         /// process's open file limit, and at the [file descriptors](limits.md#file-descriptors) that replicas leave.
-        pub connections: u32 as U32Setting [AllowedRange::AtLeast(1)] = 10_000;
+        /// With a memory limit below 2 GiB, the default is one connection per 192 KiB.
+        pub connections: u32 as U32Setting [AllowedRange::AtLeast(1)] =
+            u32::try_from(memory_limit().fraction(192 * KIB, 10_000)).unwrap_or(u32::MAX);
         /// Maximum number of open connections per client address. IPv6 addresses are grouped by their /64
         /// prefix, which usually belongs to one machine. `0` means unlimited. `none` means 90% of the total
         /// connection limit, so that one address cannot use all connections.

@@ -39,6 +39,11 @@ impl WriteBuffer {
         self.len
     }
 
+    /// Returns the size of the allocation for copied bytes.
+    pub(super) fn capacity(&self) -> usize {
+        self.copied.capacity()
+    }
+
     /// Drops the references to entry bodies and keeps the allocation for the next write.
     pub(super) fn clear(&mut self) {
         self.copied.clear();

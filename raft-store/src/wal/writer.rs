@@ -369,6 +369,7 @@ impl WalWriter {
         assert!(position.is_multiple_of(BLOCK_SIZE as u64), "a write must start on a block boundary");
         assert!(bytes.is_multiple_of(BLOCK_SIZE as u64), "a write must consist of whole blocks");
         assert!(position + bytes <= self.active.length, "a write must not extend past the end of its file");
+        self.shared.metrics.buffer_bytes.set(buf.capacity() as u64);
         let (direct, buffered) = buf.split_for_write();
         // An fsync on either file descriptor syncs the whole file.
         let file = if buffered.is_empty() { &self.active.file } else { &self.active.buffered };

@@ -17,8 +17,8 @@ pub(super) const RETRY_AFTER_MS: u32 = 100;
 /// How long a request waits for capacity when the budget is exhausted, and how often it retries.
 const CAPACITY_TIMEOUT: Duration = Duration::from_secs(30);
 const CAPACITY_POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// Larger requests leave an eighth of the budget free, so that heartbeats, fetches and small writes pass them.
-const SMALL_REQUEST_BYTES: usize = 64 << 10;
+/// Requests of this size may exceed the budget by half, so that heartbeats, fetches and small writes pass large ones.
+const SMALL_REQUEST_BYTES: usize = 16 << 10;
 
 /// The requests of all connections of a broker.
 #[derive(Debug, Clone)]
@@ -115,16 +115,14 @@ impl InFlightRequestPermit {
         }
         let mut memory = locked(&self.memory);
         let request_bytes = memory.bytes() + bytes;
-        if self.overdraft.is_some() {
-            memory.resize(request_bytes);
-            return Ok(());
-        }
         let (budget, requests) = (&limits.budget, MemoryUse::Requests);
-        let used_by_others = budget.used(requests).saturating_sub(memory.bytes());
-        let may_grow = request_bytes <= SMALL_REQUEST_BYTES
-            || used_by_others == 0
-            || budget.available(requests) >= bytes + budget.limit(requests) / 8;
-        if may_grow && memory.try_grow(bytes) {
+        let may_exceed = self.overdraft.is_some()
+            || request_bytes <= SMALL_REQUEST_BYTES
+                && budget.used(requests) + bytes <= budget.limit(requests) / 2 * 3;
+        if may_exceed {
+            memory.resize(request_bytes);
+        }
+        if may_exceed || memory.try_grow(bytes) {
             return Ok(());
         }
         connection_bytes.fetch_sub(bytes, Ordering::Relaxed);
@@ -207,15 +205,12 @@ mod tests {
     fn total_in_flight_bytes_are_limited_and_large_requests_leave_capacity_for_small_ones() {
         let (connections, budget) = connections(&LimitsConfig::default());
         let [first, second] = connections.each_ref().map(InFlightLimiter::begin_message);
-        first.add_bytes(800 * KIB).expect("a request that is alone gets the whole budget");
-        drop(first);
-        let first = connections[0].begin_message();
-        first.add_bytes(600 * KIB).expect("600 of 700");
-        let error = second.add_bytes(101 * KIB).expect_err("701 of 700");
+        first.add_bytes(700 * KIB).expect("700 of 800");
+        let error = second.add_bytes(101 * KIB).expect_err("801 of 800");
         assert_eq!((error.code, error.retry_after_ms), (ErrorCode::Overloaded, RETRY_AFTER_MS));
-        second.add_bytes(100 * KIB).expect("700 of 700");
-        let small = [(); 3].map(|()| connections[0].begin_message());
-        assert_eq!(small.each_ref().map(|permit| permit.add_bytes(50 * KIB).is_ok()), [true, true, false]);
+        second.add_bytes(100 * KIB).expect("800 of 800");
+        let small: Vec<_> = (0..50).map(|_| connections[0].begin_message()).collect();
+        assert_eq!(small.iter().filter(|permit| permit.add_bytes(10 * KIB).is_ok()).count(), 40);
         drop((first, second, small));
         assert_eq!(budget.used(MemoryUse::Requests), 0);
     }

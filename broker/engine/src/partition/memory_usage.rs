@@ -4,6 +4,8 @@ use partition_log::pooled_read_buffer_bytes;
 
 use super::manager::PartitionManager;
 
+/// Typical memory of the tasks, channels and Raft state of a replica.
+const REPLICA_BYTES: u64 = 96 << 10;
 /// A table takes about this many times the size of its entries, because of its nodes and spare capacity.
 const TABLE_FACTOR: u64 = 2;
 /// Size of an acknowledged range, or of the retry state of a record.
@@ -33,6 +35,8 @@ impl PartitionManager {
         vec![
             ("tail_cache", self.0.tail_budget.bytes() as u64),
             ("wal_cache", self.0.wal.metrics().cached_bytes.get()),
+            ("wal_buffer", self.0.wal.metrics().buffer_bytes.get()),
+            ("replicas", self.all().len() as u64 * REPLICA_BYTES),
             ("remote_cache", self.0.remote.cached_bytes()),
             ("read_buffers", (pooled_read_buffer_bytes() + wire::record::pooled_codec_bytes()) as u64),
             ("segments", segments as u64),

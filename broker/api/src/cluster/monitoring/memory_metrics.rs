@@ -8,6 +8,10 @@ use crate::Api;
 const METADATA_ENTRY_BYTES: usize = 320;
 /// Typical memory of a partition in a Kafka fetch session.
 const SESSION_PARTITION_BYTES: usize = 128;
+/// Typical memory of the task and the buffers of an idle connection.
+const CONNECTION_BYTES: usize = 24 << 10;
+/// Typical memory of a broker without data: its threads, routes and schemas.
+const RUNTIME_BYTES: usize = 10 << 20;
 
 impl Api {
     pub(super) fn update_memory_metrics(&self) {
@@ -33,6 +37,12 @@ impl Api {
             ("queue_read_ahead", deps.env.memory.used(MemoryUse::QueueReadAhead)),
             ("queue_state", deps.env.memory.used(MemoryUse::QueueState)),
             ("webhooks", deps.env.memory.used(MemoryUse::Webhooks)),
+            ("mirrors", deps.env.memory.used(MemoryUse::Mirrors)),
+            (
+                "connections",
+                usize::try_from(metrics.active_connections.get()).unwrap_or(0) * CONNECTION_BYTES,
+            ),
+            ("runtime", RUNTIME_BYTES),
             ("fetch_sessions", session_partitions * SESSION_PARTITION_BYTES),
             ("time_series", self.0.time_series.memory_bytes()),
         ];

@@ -39,6 +39,8 @@ const MAX_HANDSHAKE_BYTES: usize = 64 << 10;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Size of a read buffer. Frames are slices of the buffer, so it stays allocated while any of them is alive.
 pub(super) const READ_BUFFER_BYTES: usize = 64 << 10;
+/// A larger buffer is not reused, because every link would keep the memory of its largest frame.
+const MAX_KEPT_BUFFER_BYTES: usize = 2 << 20;
 /// With less free space than this, a new buffer is allocated: a smaller read is not worth the system call.
 const MIN_READ_BYTES: usize = 16 << 10;
 /// A frame that takes longer than this to arrive reports its progress at this interval.
@@ -110,7 +112,11 @@ impl FrameReader {
         loop {
             let (complete_len, partial_len) = frame::scan_frames(&self.buf)?;
             if complete_len > 0 {
-                return Ok(Some(self.buf.split_to(complete_len).freeze()));
+                let frames = self.buf.split_to(complete_len).freeze();
+                if complete_len > MAX_KEPT_BUFFER_BYTES {
+                    self.buf = BytesMut::from(&self.buf[..]);
+                }
+                return Ok(Some(frames));
             }
             if !self.buf.is_empty()
                 && partial_since.get_or_insert_with(Instant::now).elapsed() >= PROGRESS_INTERVAL
