@@ -1,6 +1,5 @@
 //! Delivers leased records to their destination and converts the results into settlements.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -8,7 +7,7 @@ use api::{
     Api, DecodedRecord, LeasedRecord, QueueDefinition, RateLimiter, RequestedSettlement, Settlement,
     SpanAttributes, SpanOperation, WebhookAttempt, trace_from_headers,
 };
-use engine::runtime::{Random, TaskScope, memory_limit};
+use engine::runtime::{MemoryBudget, MemoryReservation, MemoryUse, Random, TaskScope};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use wire::api_error::ApiError;
@@ -21,8 +20,6 @@ use super::egress_connector::EgressConnector;
 use super::endpoint_health::{CompletedWebhookRequest, EndpointHealthAndLimits};
 use super::metrics::PushMetrics;
 
-/// Maximum bytes of records in flight to all endpoints. Capped at one sixteenth of the memory limit.
-const MAX_IN_FLIGHT_BYTES: usize = 256 << 20;
 /// One endpoint may use at most this fraction (1/16) of the in-flight byte limit.
 const ENDPOINT_SHARE_DIVISOR: usize = 16;
 /// Maximum number of endpoint probes per second. With more endpoints, each one is probed less often.
@@ -36,13 +33,11 @@ pub(crate) struct SharedPushWorkerState {
     pub(crate) tasks: TaskScope,
     pub(crate) random: Random,
     pub(crate) metrics: PushMetrics,
-    pub(crate) in_flight_bytes: InFlightBytes,
+    pub(crate) memory: MemoryBudget,
     /// Limits the number of concurrent requests from this broker.
     pub(crate) request_permits: Arc<Semaphore>,
     /// Limits the rate of probes across all endpoints.
     pub(crate) probe_limiter: Mutex<RateLimiter>,
-    /// Limits the buffered entries of all delivery logs.
-    pub(crate) log_capacity: Arc<Semaphore>,
 }
 
 impl SharedPushWorkerState {
@@ -55,54 +50,23 @@ impl SharedPushWorkerState {
     /// Starts the queue's delivery log, if it has a log topic.
     pub(crate) fn start_log(&self, queue: &QueueDefinition) -> Option<DeliveryLog> {
         let names = (queue.name.0.clone(), queue.settings.log_topic.clone()?);
-        let (capacity, dropped) = (self.log_capacity.clone(), self.metrics.log_dropped.clone());
-        Some(DeliveryLog::start(self.api.clone(), &self.tasks, names, capacity, dropped))
+        let (memory, dropped) = (self.memory.clone(), self.metrics.log_dropped.clone());
+        Some(DeliveryLog::start(self.api.clone(), &self.tasks, names, memory, dropped))
     }
 }
 
-/// The total size of the records in flight to all endpoints.
-#[derive(Debug)]
-pub(crate) struct InFlightBytes {
-    bytes: AtomicUsize,
-    limit: usize,
+/// Returns `true` if an endpoint that holds these records must not lease more yet. An endpoint with nothing in flight
+/// is always allowed to.
+pub(crate) fn is_over_limit(held: &MemoryReservation) -> bool {
+    let budget = held.budget();
+    held.bytes() > 0
+        && (held.bytes() > budget.limit(MemoryUse::Webhooks) / ENDPOINT_SHARE_DIVISOR
+            || budget.available(MemoryUse::Webhooks) == 0)
 }
 
-impl Default for InFlightBytes {
-    fn default() -> Self {
-        Self { bytes: AtomicUsize::new(0), limit: memory_limit().fraction(16, MAX_IN_FLIGHT_BYTES) }
-    }
-}
-
-/// Counts bytes as in flight until it is dropped.
-struct InFlightReservation<'a>(&'a InFlightBytes, usize);
-
-impl Drop for InFlightReservation<'_> {
-    fn drop(&mut self) {
-        self.0.remove(self.1);
-    }
-}
-
-impl InFlightBytes {
-    fn reserve(&self, bytes: usize) -> InFlightReservation<'_> {
-        self.add(bytes);
-        InFlightReservation(self, bytes)
-    }
-
-    pub(crate) fn add(&self, bytes: usize) {
-        self.bytes.fetch_add(bytes, Ordering::Relaxed);
-    }
-
-    pub(crate) fn remove(&self, bytes: usize) {
-        self.bytes.fetch_sub(bytes, Ordering::Relaxed);
-    }
-
-    /// Returns `true` if an endpoint with `endpoint_bytes` in flight must not lease more records yet. An
-    /// endpoint with nothing in flight is always allowed to.
-    pub(crate) fn is_over_limit(&self, endpoint_bytes: usize) -> bool {
-        endpoint_bytes > 0
-            && (endpoint_bytes > self.limit / ENDPOINT_SHARE_DIVISOR
-                || self.bytes.load(Ordering::Relaxed) > self.limit)
-    }
+/// The most bytes that an endpoint leases at once. It always gets one record, however large that is.
+pub(crate) fn max_receive_bytes(budget: &MemoryBudget) -> usize {
+    (budget.available(MemoryUse::Webhooks) / 2).max(1)
 }
 
 /// Delivers records to one destination, using one version of the queue's settings.
@@ -134,8 +98,8 @@ impl PushDeliverer {
         let trace_parent = active_spans.first().map(|(span, _)| span.child_context());
         let (attempt, result, record_results) = match self.decode(&records).await {
             Ok(decoded) => {
-                let _reservation =
-                    context.in_flight_bytes.reserve(decoded.iter().map(DecodedRecord::json_bytes).sum());
+                let mut reservation = context.memory.reservation(MemoryUse::Webhooks);
+                reservation.resize(decoded.iter().map(DecodedRecord::json_bytes).sum());
                 self.destination.send((&context.api, &self.queue), &records, &decoded, trace_parent).await
             }
             Err(error) => {
@@ -248,14 +212,17 @@ mod tests {
 
     #[test]
     fn idle_endpoint_may_send_even_when_byte_limit_is_reached() {
-        let load = InFlightBytes { bytes: AtomicUsize::new(0), limit: 1_600 };
-        load.add(100);
-        assert!(!load.is_over_limit(100));
-        load.add(1);
-        assert!(load.is_over_limit(101), "one endpoint may use a sixteenth of the limit");
-        load.add(1_500);
-        assert!(load.is_over_limit(1) && !load.is_over_limit(0));
-        load.remove(1_601);
-        assert!(!load.is_over_limit(1));
+        let budget = MemoryBudget::new(16 * 1_600, 0);
+        let [mut held, mut others] = [(); 2].map(|()| budget.reservation(MemoryUse::Webhooks));
+        held.resize(100);
+        assert!(!is_over_limit(&held));
+        held.resize(101);
+        assert!(is_over_limit(&held), "one endpoint may use a sixteenth of the limit");
+        held.resize(1);
+        others.resize(1_599);
+        assert!(is_over_limit(&held) && !is_over_limit(&budget.reservation(MemoryUse::Webhooks)));
+        assert_eq!(max_receive_bytes(&budget), 1);
+        drop(others);
+        assert!(!is_over_limit(&held));
     }
 }

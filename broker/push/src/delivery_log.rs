@@ -1,18 +1,16 @@
 //! Buffers the attempts of one webhook subscription for its log topic. Delivery never waits for the log: entries that
 //! do not fit or cannot be written are dropped and counted.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use api::{Api, LeasedRecord, RecordIdentity, WebhookAttempt};
 use bytes::Bytes;
-use engine::runtime::TaskScope;
+use engine::runtime::{MemoryBudget, MemoryReservation, MemoryUse, TaskScope};
 use prometheus_client::metrics::counter::Counter;
 use serde::Serialize;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::sync::mpsc;
 
-/// Maximum number of buffered entries of a broker, and of one subscription. An entry has about 300 bytes.
-pub(crate) const MAX_BROKER_ENTRIES: usize = 100_000;
+/// Maximum number of buffered entries of one subscription. An entry has about 300 bytes.
 const MAX_SUBSCRIPTION_ENTRIES: usize = 20_000;
 /// Even with the longest names, this many entries fit into a batch of 1 MiB.
 const MAX_BATCH_ENTRIES: usize = 500;
@@ -36,27 +34,27 @@ struct DeliveryLogEntry<'a> {
 /// The sending side of a log. After it is dropped, its task writes the remaining entries and ends.
 pub(crate) struct DeliveryLog {
     subscription: String,
-    entries: mpsc::Sender<(Bytes, OwnedSemaphorePermit)>,
-    capacity: Arc<Semaphore>,
+    entries: mpsc::Sender<(Bytes, MemoryReservation)>,
+    memory: MemoryBudget,
     dropped: Counter,
 }
 
 impl DeliveryLog {
-    /// Starts the writer. All logs of a broker share `capacity`.
+    /// Starts the writer. Entries are buffered only while half of the memory for webhooks is free for deliveries.
     pub(crate) fn start(
         api: Api,
         tasks: &TaskScope,
         (subscription, topic): (String, String),
-        capacity: Arc<Semaphore>,
+        memory: MemoryBudget,
         dropped: Counter,
     ) -> Self {
         let (entries, mut receiver) = mpsc::channel(MAX_SUBSCRIPTION_ENTRIES);
         let (key, stop) = (Bytes::from(subscription.clone()), tasks.token());
-        let log = Self { subscription, entries, capacity, dropped: dropped.clone() };
+        let log = Self { subscription, entries, memory, dropped: dropped.clone() };
         tasks.spawn("delivery log", async move {
             let mut batch = Vec::new();
             while let count @ 1.. = receiver.recv_many(&mut batch, MAX_BATCH_ENTRIES).await {
-                let (values, _permits): (Vec<_>, Vec<_>) = batch.drain(..).unzip();
+                let (values, _reservations): (Vec<_>, Vec<_>) = batch.drain(..).unzip();
                 if api.queues.write_delivery_log(topic.clone(), key.clone(), values).await.is_err() {
                     dropped.inc_by(count as u64);
                 }
@@ -83,12 +81,14 @@ impl DeliveryLog {
                 succeeded,
                 error_code: (!succeeded).then_some(error_code),
             };
-            match (
-                self.entries.try_reserve(),
-                self.capacity.clone().try_acquire_owned(),
-                serde_json::to_vec(&entry),
-            ) {
-                (Ok(slot), Ok(permit), Ok(json)) => slot.send((json.into(), permit)),
+            let has_memory =
+                self.memory.available(MemoryUse::Webhooks) >= self.memory.used(MemoryUse::Webhooks);
+            match (self.entries.try_reserve(), serde_json::to_vec(&entry)) {
+                (Ok(slot), Ok(json)) if has_memory => {
+                    let mut reservation = self.memory.reservation(MemoryUse::Webhooks);
+                    reservation.resize(json.capacity() + size_of::<(Bytes, MemoryReservation)>());
+                    slot.send((json.into(), reservation));
+                }
                 _ => _ = self.dropped.inc(),
             }
         }

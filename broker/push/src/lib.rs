@@ -57,7 +57,7 @@ pub use metrics::PushMetrics;
 pub use retry_after::parse_retry_after;
 
 use allow_list::AllowList;
-use delivery::{InFlightBytes, SharedPushWorkerState};
+use delivery::SharedPushWorkerState;
 use egress_connector::EgressConnector;
 use supervisor::{EndpointRegistry, supervise};
 use tls::TlsClient;
@@ -87,7 +87,7 @@ impl PushService {
     pub fn start(dependencies: PushDependencies) -> Self {
         let PushDependencies { api, env, broker, time, config, metrics } = dependencies;
         let tasks = env.tasks.child("push");
-        let random = env.random.clone();
+        let (random, memory) = (env.random.clone(), env.memory.clone());
         let (allow, net) = (AllowList::new(&config.allow), env.net.clone());
         let proxy = outbound_http::HttpProxy::from_env_or_warn();
         let egress =
@@ -107,13 +107,12 @@ impl PushService {
             tasks: tasks.clone(),
             random,
             metrics,
-            in_flight_bytes: InFlightBytes::default(),
+            memory,
             request_permits: Arc::new(Semaphore::new(match config.max_in_flight {
                 0 => FileDescriptorBudget::current().webhook_connections(),
                 limit => usize::try_from(limit).unwrap_or(usize::MAX).min(Semaphore::MAX_PERMITS),
             })),
             probe_limiter: Mutex::default(),
-            log_capacity: Arc::new(Semaphore::new(delivery_log::MAX_BROKER_ENTRIES)),
         };
         tasks.spawn("push queues", supervise(endpoints, Arc::new(context)));
         Self(tasks)

@@ -16,6 +16,7 @@ use api::{
     LeasedRecord, QueueDefinition, QueueMode, ReceiveRequest, RequestContext, RequestedSettlement,
     SettleRequest, Settlement, WebhookAttempt,
 };
+use engine::runtime::{MemoryReservation, MemoryUse};
 use futures::FutureExt as _;
 use futures::StreamExt as _;
 use futures::future::{BoxFuture, OptionFuture};
@@ -25,7 +26,9 @@ use tokio::time::{Instant, sleep_until};
 use wire::api_error::ApiError;
 
 use super::broker_limit_share::max_in_flight_share;
-use super::delivery::{PushDeliverer, SharedPushWorkerState, estimated_size};
+use super::delivery::{
+    PushDeliverer, SharedPushWorkerState, estimated_size, is_over_limit, max_receive_bytes,
+};
 use super::destination::Destination;
 use super::endpoint_health::{EndpointHealthAndLimits, SendDecision};
 
@@ -78,7 +81,7 @@ pub(crate) struct PushWorker {
     ready: VecDeque<Vec<LeasedRecord>>,
     sending: FuturesUnordered<BoxFuture<'static, (usize, Vec<Settlement>)>>,
     /// Total size of the records that are ready or in flight.
-    held_bytes: usize,
+    held_memory: MemoryReservation,
     pending_settlements: Vec<Settlement>,
     settling: FuturesUnordered<BoxFuture<'static, usize>>,
     settling_records: usize,
@@ -93,6 +96,7 @@ impl PushWorker {
         mut changes: watch::Receiver<Arc<QueueDefinition>>,
     ) -> Self {
         let queue = changes.borrow_and_update().clone();
+        let held_memory = context.memory.reservation(MemoryUse::Webhooks);
         let mut worker = Self {
             context,
             queue,
@@ -112,7 +116,7 @@ impl PushWorker {
             acquiring_permit: None,
             ready: VecDeque::new(),
             sending: FuturesUnordered::new(),
-            held_bytes: 0,
+            held_memory,
             pending_settlements: Vec::new(),
             settling: FuturesUnordered::new(),
             settling_records: 0,
@@ -216,11 +220,7 @@ impl PushWorker {
     fn receive(&mut self, now: Instant) -> Option<Instant> {
         let is_disabled = !self.is_open || self.delivery.is_none() || self.queue.settings.paused.is_some();
         let is_full = self.pending_settlements.len() + self.settling_records >= MAX_PENDING_SETTLEMENTS;
-        if is_disabled
-            || is_full
-            || self.receiving.is_some()
-            || self.context.in_flight_bytes.is_over_limit(self.held_bytes)
-        {
+        if is_disabled || is_full || self.receiving.is_some() || is_over_limit(&self.held_memory) {
             return None;
         }
         if let Some(at) = self.backoff_until.filter(|at| *at > now) {
@@ -244,7 +244,7 @@ impl PushWorker {
                 .min(self.context.request_permits.available_permits().max(1))
                 .saturating_mul(batch)
                 .min(MAX_RECEIVE_RECORDS),
-            max_bytes: MAX_RECEIVE_BYTES,
+            max_bytes: MAX_RECEIVE_BYTES.min(max_receive_bytes(&self.context.memory)),
             lease: Some(timeout + LEASE_MARGIN),
             wait: RECEIVE_WAIT,
             in_order,
@@ -289,9 +289,8 @@ impl PushWorker {
             }
             self.delivery.iter().for_each(|delivery| delivery.destination.close_idle());
         }
-        let bytes = records.iter().map(estimated_size).sum();
-        self.held_bytes += bytes;
-        self.context.in_flight_bytes.add(bytes);
+        let bytes: usize = records.iter().map(estimated_size).sum();
+        self.held_memory.resize(self.held_memory.bytes() + bytes);
         self.ready.extend(split_into_requests(records, self.receive_batch_size));
     }
 
@@ -322,8 +321,7 @@ impl PushWorker {
     }
 
     fn release_bytes(&mut self, bytes: usize) {
-        self.held_bytes -= bytes;
-        self.context.in_flight_bytes.remove(bytes);
+        self.held_memory.resize(self.held_memory.bytes() - bytes);
     }
 
     /// Releases the records that were leased but not sent.
@@ -418,7 +416,6 @@ impl PushWorker {
 
 impl Drop for PushWorker {
     fn drop(&mut self) {
-        self.context.in_flight_bytes.remove(self.held_bytes);
         self.context.metrics.in_flight.dec_by(i64::try_from(self.sending.len()).unwrap_or(i64::MAX));
         if self.endpoint.reset() {
             self.context.metrics.circuits_open.dec();

@@ -147,7 +147,7 @@ impl QueueLayer {
             replaces =
                 Some(observed.filter(|checksum| *checksum == local.checksum()).ok_or_else(changed_error)?);
             stored = OffsetRanges::default();
-        } else if stored == wanted && local.retries.into_iter().eq(retries.iter().copied()) {
+        } else if stored == wanted && local.retries.iter().eq(retries.iter().copied()) {
             return Ok(());
         }
         let missing: Vec<_> = wanted.iter().filter(|range| !stored.covers(*range)).collect();

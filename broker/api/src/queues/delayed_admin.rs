@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use engine::metadata::image::MetadataImage;
-use engine::queue::{AckState, QueueDefinition, QueueId};
-use engine::queue::{DispatcherInputRecord, OffsetRanges};
+use engine::queue::{AckState, DispatcherInputRecord, QueueDefinition, QueueId};
 use futures::future::{BoxFuture, join_all};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -17,7 +16,9 @@ use wire::record::OwnedRecord;
 use crate::invalid;
 use crate::queues::QueueLayer;
 use crate::queues::admin::INIT_TIMEOUT;
+use crate::queues::read_span::ReadSpanEstimator;
 use crate::queues::runtime::actor::command::{DelayedRecordDueEntry, ListDelayedCommand, QueueCommand};
+use crate::queues::runtime::actor::log_reads::detach;
 use crate::{Operation, RequestContext, UnencodedRecord};
 
 pub(crate) use crate::queues::runtime::delayed_record_delivery::{
@@ -28,8 +29,10 @@ pub(crate) use crate::queues::runtime::delayed_record_delivery::{
 /// Default number of records per page.
 const DEFAULT_LIMIT: usize = 100;
 const MAX_LIMIT: usize = 10_000;
-/// Number of delayed records scanned at a time when a topic filter or permissions may exclude some.
-const SCAN_BATCH_SIZE: usize = 20_000;
+/// Number of delayed records scanned at a time when a topic filter or permissions may exclude some. Each may
+/// need a read of its own, so a listing starts with few, and doubles their number while it has time.
+const MIN_SCAN_RECORDS: usize = 250;
+const MAX_SCAN_RECORDS: usize = 20_000;
 /// Maximum total size of the records cached during a scan. Records beyond it are read again when needed.
 const MAX_CACHED_BYTES: usize = 16 << 20;
 /// Time limit for a listing, after which the records found so far are returned.
@@ -104,10 +107,10 @@ impl QueueLayer {
                 (query.topic.is_empty() || query.topic == topic)
                     && self.access.is_allowed(&context, Operation::ListScheduled, topic)
             };
-            let scan_limit = if query.topic.is_empty() && !self.access.is_security_enabled() {
+            let mut scan_limit = if query.topic.is_empty() && !self.access.is_security_enabled() {
                 limit
             } else {
-                SCAN_BATCH_SIZE
+                MIN_SCAN_RECORDS
             };
             loop {
                 let page = self.next_delayed(&image, &queue, last, scan_limit, deadline).await;
@@ -132,6 +135,7 @@ impl QueueLayer {
                     found.next = format_cursor(last);
                     return Ok(found);
                 }
+                scan_limit = (2 * scan_limit).min(MAX_SCAN_RECORDS);
             }
         })
     }
@@ -171,7 +175,7 @@ impl QueueLayer {
                 .filter(|replica| replica.is_leader())?;
             replica.with_ack_state(SCHEDULE_QUEUE_ID, |state: &AckState| -> Vec<DelayedRecordDueEntry> {
                 let retries = state.retries.iter().take(limit);
-                retries.map(|(offset, tried)| (tried.due_ms, partition, *offset)).collect()
+                retries.map(|(offset, tried)| (tried.due_ms, partition, offset)).collect()
             })
         };
         let failed = topic.partitions.iter().filter_map(|partition| failed_in(partition.index));
@@ -238,28 +242,30 @@ impl QueueLayer {
         is_included: &(impl Fn(&str) -> bool + Sync),
         deadline: Instant,
     ) -> Result<TopicFilteredScanRecords, ApiError> {
-        let mut positions: Vec<(PartitionIndex, u64)> =
-            page.iter().map(|(_, partition, offset)| (*partition, *offset)).collect();
-        positions.sort_unstable();
-        let (mut matching, mut cached_bytes, mut remaining) =
-            (TopicFilteredScanRecords::new(), 0, positions.as_slice());
-        while let Some((partition, from)) = remaining.first().copied() {
+        let mut by_partition = BTreeMap::<PartitionIndex, Vec<u64>>::new();
+        page.iter()
+            .for_each(|(_, partition, offset)| by_partition.entry(*partition).or_default().push(*offset));
+        let (mut matching, mut cached_bytes) = (TopicFilteredScanRecords::new(), 0);
+        for (partition, mut offsets) in by_partition {
+            offsets.sort_unstable();
             let tp = TopicPartition { topic: SCHEDULE_TOPIC.to_owned(), partition };
-            let (records, next) = self.read_unacked(&tp, from, &OffsetRanges::default(), deadline).await?;
-            // Always advance past `from`: if nothing could be read there, the record no longer exists.
-            let read_count =
-                remaining.partition_point(|position| *position < (partition, next.max(from + 1)));
-            let (read, rest) = remaining.split_at(read_count);
-            remaining = rest;
-            for record in &records {
-                let position = (partition, record.offset.0);
-                if read.binary_search(&position).is_err() {
-                    continue;
-                }
-                let scheduled = to_scheduled_record(image, partition, record);
-                if is_included(&scheduled.topic) {
-                    cached_bytes += DispatcherInputRecord::size(record);
-                    matching.insert(position, (cached_bytes <= MAX_CACHED_BYTES).then_some(scheduled));
+            let (mut remaining, mut span) = (offsets.as_slice(), ReadSpanEstimator::default());
+            while let Some(from) = remaining.first() {
+                let (records, next) = self.read_near(&tp, remaining, &mut span, deadline).await?;
+                // Always advance past `from`: if nothing could be read there, the record no longer exists.
+                let read;
+                (read, remaining) =
+                    remaining.split_at(remaining.partition_point(|offset| *offset < next.max(from + 1)));
+                for record in
+                    records.into_iter().filter(|record| read.binary_search(&record.offset.0).is_ok())
+                {
+                    let record = detach(record);
+                    let scheduled = to_scheduled_record(image, partition, &record);
+                    if is_included(&scheduled.topic) {
+                        cached_bytes += DispatcherInputRecord::size(&record);
+                        let cached = (cached_bytes <= MAX_CACHED_BYTES).then_some(scheduled);
+                        matching.insert((partition, record.offset.0), cached);
+                    }
                 }
             }
         }
@@ -274,9 +280,10 @@ impl QueueLayer {
         deadline: Instant,
     ) -> Result<Option<ScheduledRecord>, ApiError> {
         let tp = TopicPartition { topic: SCHEDULE_TOPIC.to_owned(), partition };
-        let (records, _) = self.read_unacked(&tp, offset, &OffsetRanges::default(), deadline).await?;
-        let record = records.iter().find(|record| record.offset.0 == offset);
-        Ok(record.map(|record| to_scheduled_record(image, partition, record)))
+        let (records, _) =
+            self.read_near(&tp, &[offset], &mut ReadSpanEstimator::default(), deadline).await?;
+        let record = records.into_iter().find(|record| record.offset.0 == offset);
+        Ok(record.map(|record| to_scheduled_record(image, partition, &detach(record))))
     }
 
     /// Cancels a delayed record.

@@ -24,7 +24,7 @@ use super::record_selector::RecordSelector;
 use super::redelivery_headers::parse_position;
 use super::runtime::actor::command::{JobQuery, PartitionJobs, QueueCommand};
 use super::runtime::actor::job_listing::{STATE_NAMES, WAITING, state_name};
-use super::runtime::actor::log_reads::{read_chunk, read_offsets};
+use super::runtime::actor::log_reads::{MAX_READ_BYTES, read_chunk, read_offsets};
 use crate::routing::peer_rpc::{PeerHandlers, PeerMethod};
 use crate::{Operation, RequestContext, header_text};
 
@@ -237,7 +237,7 @@ async fn read_waiting_jobs(
 ) -> Result<Vec<QueueJob>, ApiError> {
     let (mut jobs, mut from) = (Vec::new(), excluded.range_end(0).unwrap_or(0));
     while jobs.len() < limit && from < replica.last_stable_offset().0 {
-        let chunk = read_chunk(replica, from, READ_TIMEOUT).await?;
+        let chunk = read_chunk(replica, from, MAX_READ_BYTES, READ_TIMEOUT).await?;
         let waiting = chunk
             .records
             .iter()

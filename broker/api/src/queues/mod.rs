@@ -27,6 +27,7 @@ mod position_admin;
 mod proto;
 mod rate_coordinator;
 mod rate_limiter;
+pub(crate) mod read_span;
 mod receive_settle;
 mod record_history;
 mod record_selector;
@@ -104,8 +105,10 @@ impl QueueLayer {
             routing: groups.routing.clone(),
             topics: groups.records.topics.clone(),
             records: groups.records.clone(),
+            registry: Arc::new(QueueTaskRegistry::new(
+                groups.access.deps().partitions.memory_budget().clone(),
+            )),
             groups,
-            registry: Arc::default(),
         }
     }
 }

@@ -8,7 +8,9 @@ use wire::ids::{Offset, TopicPartition};
 use wire::record::{BatchHeader, OwnedRecord};
 
 use crate::queues::QueueLayer;
+use crate::queues::read_span::ReadSpanEstimator;
 use crate::queues::redelivery_headers::decode_for_queue;
+use crate::queues::runtime::actor::log_reads::detach;
 use crate::queues::runtime::actor::partition_leader_state::not_leader_error;
 use crate::{FetchRequest, Isolation, PartitionFetchRequest};
 
@@ -28,10 +30,11 @@ impl QueueLayer {
         offset: u64,
         deadline: Instant,
     ) -> Result<OwnedRecord, ApiError> {
-        let (records, _) = self.read_unacked(tp, offset, &OffsetRanges::default(), deadline).await?;
+        let (records, _) = self.read_near(tp, &[offset], &mut ReadSpanEstimator::default(), deadline).await?;
         records
             .into_iter()
             .find(|record| record.offset.0 == offset)
+            .map(detach)
             .ok_or_else(|| no_record_error(tp, offset))
     }
 
@@ -45,36 +48,58 @@ impl QueueLayer {
         deadline: Instant,
     ) -> Result<(Vec<OwnedRecord>, u64), ApiError> {
         let from = acked.range_end(from).unwrap_or(from);
+        let (mut records, next) = self
+            .fetch_records(tp, (from, MAX_FETCH_BYTES), &mut ReadSpanEstimator::default(), deadline)
+            .await?;
+        records.retain(|record| !acked.contains(record.offset.0));
+        Ok((records, next))
+    }
+
+    /// Fetches the batch with the first of these ascending offsets, and the batches with those near it. Also returns
+    /// the offset after the last batch.
+    pub(crate) async fn read_near(
+        &self,
+        tp: &TopicPartition,
+        wanted: &[u64],
+        span: &mut ReadSpanEstimator,
+        deadline: Instant,
+    ) -> Result<(Vec<OwnedRecord>, u64), ApiError> {
+        let from = wanted.first().copied().unwrap_or_default();
+        let max_bytes = span.read_bytes(wanted, MAX_FETCH_BYTES);
+        self.fetch_records(tp, (from, max_bytes), span, deadline).await
+    }
+
+    async fn fetch_records(
+        &self,
+        tp: &TopicPartition,
+        (from, max_bytes): (u64, usize),
+        span: &mut ReadSpanEstimator,
+        deadline: Instant,
+    ) -> Result<(Vec<OwnedRecord>, u64), ApiError> {
         let item = PartitionFetchRequest {
             topic: tp.topic.clone(),
             partition: tp.partition,
             offset: Offset(from),
-            max_bytes: MAX_FETCH_BYTES,
+            max_bytes,
             leader_epoch: None,
         };
         let wait = std::time::Duration::ZERO;
         let request = FetchRequest {
             items: vec![item],
             min_bytes: 0,
-            max_bytes: MAX_FETCH_BYTES,
+            max_bytes,
             wait,
             isolation: Isolation::Committed,
             filter: None,
         };
         let fetched = self.records.fetch_at_leaders(&request, deadline.min(Instant::now())).await.pop();
         let fetched = fetched.map_or_else(|| Err(not_leader_error()), |item| item.result)?;
-        let (mut unacked, mut next) = (Vec::new(), from.max(fetched.log_start.0));
+        span.record(&fetched.batches);
+        let (mut records, mut next) = (Vec::new(), from.max(fetched.log_start.0));
         for batch in &fetched.batches {
-            for record in decode_for_queue(batch)? {
-                if record.offset.0 >= from {
-                    next = record.offset.0 + 1;
-                    if !acked.contains(record.offset.0) {
-                        unacked.push(record);
-                    }
-                }
-            }
+            records.extend(decode_for_queue(batch)?.into_iter().filter(|record| record.offset.0 >= from));
             next = next.max(BatchHeader::parse(batch)?.next_offset().0);
         }
-        Ok((unacked, next))
+        Ok((records, next))
     }
 }

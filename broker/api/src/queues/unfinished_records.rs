@@ -23,9 +23,7 @@ pub(super) fn export(
     max_retries: usize,
     now_ms: i64,
 ) -> UnfinishedRecords {
-    let read = |state: &AckState| -> Vec<_> {
-        state.retries.iter().take(max_retries).map(|(offset, retry)| (*offset, *retry)).collect()
-    };
+    let read = |state: &AckState| -> Vec<_> { state.retries.iter().take(max_retries).collect() };
     let expired_end = queue.settings.ttl_ms.map_or(0, |ttl_ms| {
         let cutoff_ms = now_ms.saturating_sub_unsigned(ttl_ms);
         first_appended_after(replica, cutoff_ms).max(queue.settings.origin.expired_end(id))

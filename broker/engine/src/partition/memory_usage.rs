@@ -6,8 +6,6 @@ use super::manager::PartitionManager;
 
 /// A table takes about this many times the size of its entries, because of its nodes and spare capacity.
 const TABLE_FACTOR: u64 = 2;
-/// Size of an acknowledged range, or of the retry state of a record.
-const ACK_ENTRY_BYTES: usize = 24;
 
 impl PartitionManager {
     /// Returns the bytes of each component. Tables are estimated from their lengths. Locks each replica's log.
@@ -24,11 +22,7 @@ impl PartitionManager {
             let state = core.log.lock();
             producers += state.log.producers().memory_bytes();
             transactions += state.transactions.estimated_bytes();
-            acks += state
-                .ack_states
-                .iter()
-                .map(|(_, queue)| 1 + queue.done.len() + queue.retries.len())
-                .sum::<usize>();
+            acks += state.ack_memory.bytes();
         }
         vec![
             ("tail_cache", self.0.tail_budget.bytes() as u64),
@@ -40,7 +34,8 @@ impl PartitionManager {
             ("key_records", key_records.unwrap_or(0) as u64),
             ("producers", producers),
             ("partition_transactions", transactions * TABLE_FACTOR),
-            ("queue_acks", (acks * ACK_ENTRY_BYTES) as u64 * TABLE_FACTOR),
+            // This is part of `MemoryUse::QueueState`.
+            ("queue_acks", acks as u64),
         ]
     }
 }

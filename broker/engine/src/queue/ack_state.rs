@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::ack_change::{AckChange, AckCopy, RecordRetryState, TransferredLease, ack_checksum};
 use super::offset_ranges::OffsetRanges;
+use super::retry_states::RetryStates;
 use super::settings::QueueId;
 use crate::offset_gaps::OffsetGaps;
 
@@ -32,7 +33,7 @@ pub struct AckState {
     /// Acknowledged offsets above the ack floor.
     pub done: OffsetRanges,
     /// Retry state of delivered but unacknowledged records, by offset.
-    pub retries: BTreeMap<u64, RecordRetryState>,
+    pub retries: RetryStates,
     /// The leases that the last dispatcher left, each with its offset. The next dispatcher removes them before it
     /// starts, so none of them has ended. Stored separately.
     #[serde(skip)]
@@ -58,6 +59,14 @@ impl AckState {
         ack_checksum(self.floor, self.done.iter())
     }
 
+    /// The memory of this state on a replica. The last flushed manifest keeps its own version of what has changed since.
+    #[must_use]
+    pub fn memory_bytes(&self) -> usize {
+        let tables =
+            self.done.memory_bytes() + self.retries.memory_bytes() + size_of_val(self.leases.as_slice());
+        2 * (2 * size_of::<(QueueId, Self)>() + tables)
+    }
+
     fn seek(&mut self, floor: u64) {
         let seeks = self.seeks.saturating_add(1);
         *self = Self { metadata_version: self.metadata_version, seeks, floor, ..Self::default() };
@@ -75,7 +84,7 @@ impl AckState {
         match copy.replaces {
             Some(checksum) if checksum != self.checksum() => return,
             Some(_) => self.seek(0),
-            None => self.retries.clear(),
+            None => self.retries = RetryStates::default(),
         }
         self.leases.clear();
         self.acknowledge(&copy.acked);
@@ -86,12 +95,7 @@ impl AckState {
         for &(first, end) in ranges {
             let end = end + u64::from(mutant::is_active(Mutant::AckOneTooFar));
             self.done.add(first.max(self.floor), end);
-            // Iterate over the retry entries rather than the range: retries are few, and a range may be long.
-            while let Some(offset) =
-                self.retries.range(first..end.max(first)).next().map(|(offset, _)| *offset)
-            {
-                self.retries.remove(&offset);
-            }
+            self.retries.remove_range(first, end);
         }
         self.raise_floor(self.floor);
     }
@@ -102,7 +106,7 @@ impl AckState {
         let floor = self.floor.max(floor);
         self.floor = self.done.range_end(floor).unwrap_or(floor);
         self.done.remove_below(self.floor);
-        self.retries = self.retries.split_off(&self.floor);
+        self.retries.remove_range(0, self.floor);
     }
 }
 
@@ -123,21 +127,21 @@ impl AckState {
             floor: self.floor,
             ..Self::default()
         };
-        let ranges: Vec<_> = self.done.iter().collect();
-        let retries: Vec<_> = self.retries.iter().map(|(offset, retries)| (*offset, *retries)).collect();
-        let done = ranges
-            .chunks(MAX_CHUNK_ENTRIES)
-            .map(|part| Self { done: part.iter().copied().collect(), ..empty.clone() });
-        let retries = retries
-            .chunks(MAX_CHUNK_ENTRIES)
-            .map(|part| Self { retries: part.iter().copied().collect(), ..empty.clone() });
-        done.chain(retries).collect()
+        let (mut ranges, mut retries, mut chunks) = (self.done.iter(), self.retries.iter(), Vec::new());
+        for _ in 0..self.done.len().div_ceil(MAX_CHUNK_ENTRIES) {
+            chunks.push(Self { done: ranges.by_ref().take(MAX_CHUNK_ENTRIES).collect(), ..empty.clone() });
+        }
+        for _ in 0..self.retries.len().div_ceil(MAX_CHUNK_ENTRIES) {
+            chunks
+                .push(Self { retries: retries.by_ref().take(MAX_CHUNK_ENTRIES).collect(), ..empty.clone() });
+        }
+        chunks
     }
 
     /// Merges another chunk of the same ack state into this one.
     fn merge_chunk(&mut self, chunk: Self) {
         chunk.done.iter().for_each(|(first, end)| self.done.add(first, end));
-        self.retries.extend(chunk.retries);
+        self.retries.extend(chunk.retries.iter());
     }
 }
 
@@ -194,6 +198,12 @@ impl QueueAckStates {
         self.0.values_mut().for_each(|state| state.raise_floor(log_start));
     }
 
+    /// The sum of [`AckState::memory_bytes`].
+    #[must_use]
+    pub fn memory_bytes(&self) -> usize {
+        self.0.values().map(AckState::memory_bytes).sum()
+    }
+
     /// The lowest offset that some queue still needs; `None` without queues.
     #[must_use]
     pub fn floor(&self) -> Option<u64> {
@@ -228,8 +238,11 @@ impl QueueAckStates {
         if encoded.len() <= MAX_MESSAGE_BYTES {
             return encoded;
         }
-        let without_retries =
-            |state: &AckState| AckState { retries: BTreeMap::new(), leases: Vec::new(), ..state.clone() };
+        let without_retries = |state: &AckState| AckState {
+            retries: RetryStates::default(),
+            leases: Vec::new(),
+            ..state.clone()
+        };
         Self(self.0.iter().map(|(queue, state)| (*queue, without_retries(state))).collect()).encode()
     }
 

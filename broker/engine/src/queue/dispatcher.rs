@@ -12,17 +12,20 @@
 
 mod clock_correction;
 mod crash_suspects;
+mod delayed_records;
 mod delivery_limits;
 mod inherited_leases;
 mod job_listing;
 mod last_attempt;
+mod memory_limits;
 mod parked_records;
 mod settlement;
+mod shared_texts;
 mod suspect_state;
 mod unacked_record;
 
 use crate::group::skips_to_initial_offset;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -30,26 +33,22 @@ use mutant::Mutant;
 use wire::ids::Offset;
 use wire::ids::TopicId;
 
+use self::delayed_records::{BACKOFF_COLUMNS, DueTimeIndex};
+use self::shared_texts::SharedTexts;
 use self::suspect_state::CrashSuspects;
 use self::unacked_record::{BlockedRecordAckState, LeaseHolder, RecordDeliveryState, UnackedRecord};
 use super::ack_change::{RecordRetryState, TransferredLease};
 use super::ack_state::AckState;
 use super::dispatcher_types::{
     DeadLetterReason, DeliveryPolicy, DispatchedRecord, DispatcherInputRecord, LeaseRequestOptions,
-    PendingDeadLetter,
+    MemoryAllowance, PendingDeadLetter,
 };
 use super::key_order::RecordQueuesByKey;
 use super::offset_ranges::OffsetRanges;
+use super::packed_table::PackedTable;
+use super::retry_states::RetryStates;
 use crate::offset_gaps::OffsetGaps;
 
-/// Maximum number of unacknowledged records that one dispatcher tracks. At the limit, the queue stops
-/// reading.
-const MAX_PENDING_RECORDS: usize = 100_000;
-/// Maximum number of delayed records. The limit is higher because a record that was never delivered needs far
-/// less memory.
-const MAX_DELAYED_RECORDS: usize = 4_000_000;
-/// The dispatcher stops reading ahead while this many records are ready for delivery.
-const MAX_READY_RECORDS: usize = 2_000;
 /// Flag bit in the lease number of a keyed queue, set if the lease covers at most one record per key. It is
 /// part of the number because a later dispatcher knows nothing else about the lease. Older brokers never set
 /// it.
@@ -71,33 +70,44 @@ pub struct QueueDispatcher {
     /// Acknowledged offsets at or above `next_offset`.
     done: OffsetRanges,
     /// Retry state of records at or above `next_offset` that earlier dispatchers delivered.
-    retries: BTreeMap<u64, RecordRetryState>,
+    retries: RetryStates,
     /// Leases of earlier dispatchers on records at or above `next_offset`.
     unread_leases: BTreeMap<u64, TransferredLease>,
-    /// Unacknowledged records below `next_offset`. Delayed records that await their first delivery are only
-    /// in `delayed`.
+    /// Unacknowledged records below `next_offset`. Most of those that are not due are packed instead.
     pending: BTreeMap<u64, UnackedRecord>,
     ready: BTreeSet<u64>,
     suspects: CrashSuspects,
-    delayed: BTreeSet<(i64, u64)>,
+    /// The records that wait for their due time, or that are due and wait for a credit.
+    delayed: DueTimeIndex,
+    /// True once `delayed` has had a record that is neither in `pending` nor in `backoff`.
+    has_delayed_records: bool,
+    /// The packed records, by offset.
+    backoff: PackedTable<BACKOFF_COLUMNS, 1>,
+    /// The offsets of the packed records of a keyed queue, by key.
+    backoff_keys: PackedTable<2, 1>,
+    /// How many more due records may become ready.
+    due_credits: usize,
+    ticked_ms: i64,
+    texts: SharedTexts,
+    allowance: MemoryAllowance,
     /// Offsets in `delayed` that are parked until their target topic is writable or purged, by topic.
-    parked: BTreeMap<TopicId, Vec<u64>>,
+    parked: BTreeMap<TopicId, PackedTable<1, 1>>,
     leased: BTreeSet<(i64, u64)>,
     max_leased: usize,
     key_queues: RecordQueuesByKey,
     dead_letters: Vec<PendingDeadLetter>,
+    /// The sum of [`UnackedRecord::dead_letter_bytes`].
+    dead_letter_bytes: usize,
     /// Number of records that were removed from the log before they were acknowledged.
     lost: u64,
     lost_ms: i64,
     /// Offsets at or above `next_offset` that workers acknowledged with a lease from an earlier dispatcher.
     acked_unread: OffsetRanges,
     /// The final lease of each recently completed record, so that only its holder can repeat the
-    /// acknowledgement.
-    final_leases: BTreeMap<u64, u64>,
-    /// The offsets in `final_leases`, in order of completion, for eviction.
-    final_lease_order: VecDeque<u64>,
+    /// acknowledgement. When the first table is full, it replaces the second.
+    final_leases: [PackedTable<2, 1>; 2],
     /// Delayed records that were cancelled before their first delivery.
-    cancelled: BTreeSet<u64>,
+    cancelled: PackedTable<1, 1>,
     /// Total size of the records cached in memory.
     cached_bytes: usize,
 }
@@ -125,18 +135,25 @@ impl QueueDispatcher {
             pending: BTreeMap::new(),
             ready: BTreeSet::new(),
             suspects: CrashSuspects::default(),
-            delayed: BTreeSet::new(),
+            delayed: DueTimeIndex::default(),
+            has_delayed_records: false,
+            backoff: PackedTable::default(),
+            backoff_keys: PackedTable::default(),
+            due_credits: 0,
+            ticked_ms: i64::MIN,
+            texts: SharedTexts::default(),
+            allowance: MemoryAllowance::UNLIMITED,
             parked: BTreeMap::new(),
             leased: BTreeSet::new(),
             max_leased: usize::MAX,
             key_queues: RecordQueuesByKey::default(),
             dead_letters: Vec::new(),
+            dead_letter_bytes: 0,
             lost: 0,
             lost_ms: 0,
             acked_unread: OffsetRanges::default(),
-            final_leases: BTreeMap::new(),
-            final_lease_order: VecDeque::new(),
-            cancelled: BTreeSet::new(),
+            final_leases: Default::default(),
+            cancelled: PackedTable::default(),
             cached_bytes: 0,
         }
     }
@@ -149,16 +166,8 @@ impl QueueDispatcher {
     /// The offset to read from next, or `None` while enough records are buffered.
     #[must_use]
     pub fn next_read_offset(&self) -> Option<u64> {
-        let has_enough = self.ready.len() >= MAX_READY_RECORDS && !self.has_unread_leases()
-            || self.is_full()
-            || self.delayed.len() >= MAX_DELAYED_RECORDS;
+        let has_enough = self.has_read_ahead() || self.is_full();
         (!has_enough).then(|| self.done.range_end(self.next_offset).unwrap_or(self.next_offset))
-    }
-
-    /// True if the limit on pending records is reached, so the queue stops reading.
-    #[must_use]
-    pub fn is_full(&self) -> bool {
-        self.pending.len() >= MAX_PENDING_RECORDS
     }
 
     /// The first offset that has not been read from the log.
@@ -173,11 +182,23 @@ impl QueueDispatcher {
         offset >= self.next_offset && !self.done.contains(offset)
     }
 
+    /// True if [`Self::needs_record`] holds for an offset below `end`.
+    #[must_use]
+    pub fn needs_record_before(&self, end: u64) -> bool {
+        !self.done.covers((self.next_offset, end))
+    }
+
+    /// Number of records below `end` that have been neither read nor delivered.
+    #[must_use]
+    pub fn untried_count(&self, end: u64, gaps: &OffsetGaps) -> u64 {
+        self.done.count_missing((self.next_offset, end), gaps).saturating_sub(self.retries.len() as u64)
+    }
+
     /// Marks all offsets below `next_offset` as read.
     pub fn advance_to(&mut self, next_offset: u64) {
         self.next_offset = self.next_offset.max(next_offset);
         self.done.remove_below(self.next_offset);
-        self.retries = self.retries.split_off(&self.next_offset);
+        self.retries.remove_range(0, self.next_offset);
         self.unread_leases = self.unread_leases.split_off(&self.next_offset);
         self.acked_unread.remove_below(self.next_offset);
     }
@@ -189,7 +210,8 @@ impl QueueDispatcher {
         let max_attempts = self.policy.max_attempts;
         let is_dead =
             |retry: &RecordRetryState| retry.rejected || (max_attempts > 0 && retry.failures >= max_attempts);
-        self.retries.range(..end).filter(|(_, retry)| is_dead(retry)).map(|(offset, _)| *offset).collect()
+        let retries = self.retries.iter().take_while(|(offset, _)| *offset < end);
+        retries.filter(|(_, retry)| is_dead(retry)).map(|(offset, _)| offset).collect()
     }
 
     /// Adds a record read from the log. Records must be added in offset order.
@@ -198,7 +220,7 @@ impl QueueDispatcher {
         if !self.needs_record(offset) {
             return;
         }
-        let retry = self.retries.remove(&offset).unwrap_or_default();
+        let retry = self.retries.get(offset).unwrap_or_default();
         let is_acked = self.acked_unread.contains(offset);
         let held = self.unread_leases.remove(&offset).filter(|_| !is_acked && !retry.rejected);
         self.advance_to(offset + 1);
@@ -207,6 +229,7 @@ impl QueueDispatcher {
         let is_undelivered = retry.attempts == 0 && held.is_none();
         if due_ms > now_ms && is_undelivered && key.is_none() && expires_ms == i64::MAX && !is_acked {
             self.delayed.insert((due_ms, offset));
+            self.has_delayed_records = true;
             return;
         }
         self.cached_bytes += record.as_ref().map_or(0, |_| bytes);
@@ -225,6 +248,9 @@ impl QueueDispatcher {
             ..UnackedRecord::default()
         };
         self.pending.insert(offset, UnackedRecord { state: RecordDeliveryState::Blocked(due_ms), ..entry });
+        if let Some([_, packed]) = key.and_then(|key| self.backoff_keys.get([key])) {
+            self.unpack(packed);
+        }
         let is_first = key.is_none_or(|key| self.key_queues.push(key, offset));
         if !held.is_some_and(|held| self.restore_lease(offset, key, held, now_ms)) && is_first {
             self.unblock(offset, due_ms, now_ms);
@@ -241,6 +267,12 @@ impl QueueDispatcher {
             }
             self.advance_to(log_start);
         }
+        while let Some([offset, ..]) = self.backoff.first().filter(|[offset, ..]| *offset < log_start) {
+            self.unpack(offset);
+            self.remove_from_index(offset);
+            self.on_ack_committed(offset, now_ms);
+            self.lost += 1;
+        }
         let is_lost = |entry: &UnackedRecord| {
             entry.state != RecordDeliveryState::Completing
                 && entry.early_ack == BlockedRecordAckState::NotAcked
@@ -251,6 +283,7 @@ impl QueueDispatcher {
         }
         let removed: Vec<u64> = self.pending.range(..log_start).map(|(offset, _)| *offset).collect();
         for offset in removed {
+            self.unpack(offset);
             self.remove_from_index(offset);
             self.on_ack_committed(offset, now_ms);
         }
@@ -275,38 +308,37 @@ impl QueueDispatcher {
     fn remove_pending(&mut self, offset: u64) -> Option<u64> {
         let entry = self.pending.remove(&offset)?;
         self.cached_bytes -= entry.record.map_or(0, |_| entry.bytes);
+        self.dead_letter_bytes -= entry.dead_letter_bytes;
+        self.texts.release(entry.error);
         entry.key
     }
 
     /// Makes due records ready and expires leases. Returns the retry state of the expired records, to be
     /// written to the ack state.
     pub fn tick(&mut self, now_ms: i64) -> Vec<(u64, RecordRetryState)> {
-        let take_due = |set: &mut BTreeSet<(i64, u64)>| {
-            let not_due = set.split_off(&(now_ms.saturating_add(1), 0));
-            std::mem::replace(set, not_due)
-        };
-        for (_, offset) in take_due(&mut self.delayed) {
-            if self.cancelled.remove(&offset) {
-                continue;
-            }
-            self.make_ready(offset);
-        }
+        self.ticked_ms = now_ms;
+        self.promote_due(now_ms);
         if mutant::is_active(Mutant::LeasesNeverEnd) {
             return Vec::new();
         }
-        let (expired, mut retries, mut error) = (take_due(&mut self.leased), Vec::new(), None);
+        let unexpired = self.leased.split_off(&(now_ms.saturating_add(1), 0));
+        let (expired, mut retries, mut error) =
+            (std::mem::replace(&mut self.leased, unexpired), Vec::new(), None);
         for (_, offset) in expired {
             if self.grant_grace(offset, now_ms) {
                 continue;
             }
-            let Some(entry) = self.pending.get_mut(&offset) else { continue };
+            let Some(entry) = self.pending.get(&offset) else { continue };
             // An earlier record with the same key also expired, which revoked this lease.
             let RecordDeliveryState::Leased { lease, until_ms } = entry.state else { continue };
             // Only the first record of a key counts as failed: the worker cannot have started on those after
             // it.
             let is_first = self.key_queues.active(entry.key).next().is_none_or(|first| first == offset);
             let retry = if is_first {
-                entry.error = Some(error.get_or_insert_with(|| Arc::<str>::from(LEASE_EXPIRED)).clone());
+                self.set_error(
+                    offset,
+                    Some(error.get_or_insert_with(|| Arc::<str>::from(LEASE_EXPIRED)).clone()),
+                );
                 self.expire_lease(offset, lease, until_ms, now_ms)
             } else {
                 self.requeue(offset, now_ms, now_ms)
@@ -327,8 +359,8 @@ impl QueueDispatcher {
     /// The next time at which [`QueueDispatcher::tick`] has work to do.
     #[must_use]
     pub fn next_event_ms(&self) -> Option<i64> {
-        let first = |set: &BTreeSet<(i64, u64)>| set.first().map(|(time_ms, _)| *time_ms);
-        [first(&self.delayed), first(&self.leased), self.next_paced_ms()].into_iter().flatten().min()
+        let expiry_ms = self.leased.first().map(|(until_ms, _)| *until_ms);
+        [self.next_due_ms(), expiry_ms, self.next_paced_ms()].into_iter().flatten().min()
     }
 
     /// True if at least one record is ready for delivery, and the limit on leased records is not reached.
@@ -340,7 +372,7 @@ impl QueueDispatcher {
     /// Leases the next ready records to a worker.
     pub fn lease_records(&mut self, request: LeaseRequestOptions, now_ms: i64) -> Vec<DispatchedRecord> {
         let LeaseRequestOptions { max_records, max_bytes, lease_ms, in_order, is_for_worker } = request;
-        let max_records = max_records.min(self.lease_capacity());
+        let (max_records, max_credits) = (max_records.min(self.lease_capacity()), self.due_batch());
         let (mut chosen, mut total_bytes, mut follower, mut has_followers) = (Vec::new(), 0, None, false);
         while chosen.len() < max_records && total_bytes < max_bytes {
             let Some(offset) = follower.take().or_else(|| self.ready.pop_first()) else { break };
@@ -349,6 +381,9 @@ impl QueueDispatcher {
                 matches!(entry.state, RecordDeliveryState::Ready | RecordDeliveryState::Blocked(_)),
                 "a record selected for delivery must be ready or next in its key queue"
             );
+            if !std::mem::take(&mut entry.has_taken_credit) {
+                self.due_credits = max_credits.min(self.due_credits + 1);
+            }
             if entry.expires_ms <= now_ms {
                 self.dead_letter(offset, DeadLetterReason::Expired, None);
                 continue;
@@ -373,7 +408,9 @@ impl QueueDispatcher {
             ),
             false => self.lease_record(offset, lease, now_ms..until_ms, LeaseHolder::Other),
         };
-        chosen.into_iter().map(lease_one).collect()
+        let leased = chosen.into_iter().map(lease_one).collect();
+        self.promote_due(now_ms);
+        leased
     }
 
     fn next_lease(&mut self, has_followers: bool) -> u64 {
@@ -420,12 +457,6 @@ impl QueueDispatcher {
         Some(next_offset)
     }
 
-    /// Delayed records as (due time, offset) in ascending order, starting at `from`.
-    pub fn delayed_from(&self, from: (i64, u64)) -> impl Iterator<Item = (i64, u64)> + '_ {
-        let delayed = self.delayed.range(from..).copied();
-        delayed.filter(|(_, offset)| !self.cancelled.contains(offset))
-    }
-
     /// Unblocks the next record with this key.
     fn advance_key(&mut self, key: u64, now_ms: i64) {
         while let Some(next_offset) = self.key_queues.first_blocked(key) {
@@ -451,28 +482,16 @@ impl QueueDispatcher {
         self.remember_final_lease(offset, 0);
         let entry = self.pending.entry(offset).or_default();
         entry.state = RecordDeliveryState::Completing;
-        let error = error.or(entry.error.take());
+        let error = error.or(self.texts.release(std::mem::take(&mut entry.error)));
+        let bytes = size_of::<PendingDeadLetter>() + error.as_ref().map_or(0, |error| error.len());
+        entry.dead_letter_bytes += bytes;
+        self.dead_letter_bytes += bytes;
         self.dead_letters.push(PendingDeadLetter { offset, attempts: entry.attempts, cause, error });
     }
 
     /// Returns the records that were selected for dead-lettering since the last call.
     pub fn take_dead_letters(&mut self) -> Vec<PendingDeadLetter> {
         std::mem::take(&mut self.dead_letters)
-    }
-
-    /// Total size of the records cached in memory.
-    #[must_use]
-    pub fn cached_bytes(&self) -> usize {
-        self.cached_bytes
-    }
-
-    /// Frees all cached records. They are read from the log again when they are delivered.
-    pub fn clear_cache(&mut self) {
-        if self.cached_bytes == 0 {
-            return;
-        }
-        self.pending.values_mut().for_each(|entry| entry.record = None);
-        self.cached_bytes = 0;
     }
 
     /// Delays the ready records below `end` until `due_ms`, if later records are ready. This counts as no attempt.
@@ -482,19 +501,6 @@ impl QueueDispatcher {
             for offset in std::mem::replace(&mut self.ready, later) {
                 self.schedule(offset, due_ms, now_ms);
             }
-        }
-    }
-
-    /// Makes all records that await a retry due immediately.
-    pub fn retry_now(&mut self, now_ms: i64) {
-        let delayed: Vec<(i64, u64)> = self.delayed.range((now_ms, 0)..).copied().collect();
-        for (due_ms, offset) in delayed {
-            let Some(entry) = self.pending.get_mut(&offset).filter(|entry| entry.attempts > 0) else {
-                continue;
-            };
-            entry.state = RecordDeliveryState::Delayed(now_ms);
-            self.delayed.remove(&(due_ms, offset));
-            self.delayed.insert((now_ms, offset));
         }
     }
 
@@ -516,10 +522,12 @@ impl QueueDispatcher {
         self.lost_ms
     }
 
-    /// Number of records that are delayed or await a retry.
-    #[must_use]
-    pub fn delayed_count(&self) -> usize {
-        self.delayed.len()
+    /// Replaces the last error of a pending record, if there is a new one.
+    fn set_error(&mut self, offset: u64, error: Option<Arc<str>>) {
+        if let Some((entry, error)) = self.pending.get_mut(&offset).zip(error) {
+            let id = self.texts.acquire(error, self.allowance.floor_bytes);
+            self.texts.release(std::mem::replace(&mut entry.error, id));
+        }
     }
 
     fn record_failure(&mut self, offset: u64, due_ms: i64, now_ms: i64) -> RecordRetryState {
@@ -579,6 +587,7 @@ impl QueueDispatcher {
         } else if due_ms > now_ms {
             entry.state = RecordDeliveryState::Delayed(due_ms);
             self.delayed.insert((due_ms, offset));
+            self.pack(offset);
         } else {
             self.make_ready(offset);
         }
@@ -592,7 +601,7 @@ impl QueueDispatcher {
                 self.suspects.waiting.remove(&offset);
             }
             Some(RecordDeliveryState::Delayed(due_ms)) => {
-                self.delayed.remove(&(due_ms, offset));
+                self.delayed.remove((due_ms, offset));
             }
             Some(RecordDeliveryState::Leased { until_ms, .. }) => {
                 self.leased.remove(&(until_ms, offset));

@@ -15,6 +15,23 @@ pub struct DeliveryPolicy {
     pub max_attempts: u32,
 }
 
+/// The memory that a dispatcher could use if it took all that the broker has left.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct MemoryAllowance {
+    /// For the state of unfinished records, including what the dispatcher already uses.
+    pub state_bytes: usize,
+    /// For ready and cached records, including what the dispatcher already uses.
+    pub read_ahead_bytes: usize,
+    /// The state may take this much even if nothing is left. Also limits the error texts.
+    pub floor_bytes: usize,
+}
+
+impl MemoryAllowance {
+    /// No limit.
+    pub const UNLIMITED: Self =
+        Self { state_bytes: usize::MAX, read_ahead_bytes: usize::MAX, floor_bytes: usize::MAX };
+}
+
 /// A record read from the log, to be added to the dispatcher.
 #[derive(Debug, Clone)]
 pub struct DispatcherInputRecord {
@@ -182,7 +199,7 @@ impl JobStatus {
     #[must_use]
     pub fn from_retry(
         offset: u64,
-        &RecordRetryState { attempts, failures, due_ms, .. }: &RecordRetryState,
+        RecordRetryState { attempts, failures, due_ms, .. }: RecordRetryState,
     ) -> Self {
         Self { offset, state: JobState::Retrying { due_ms }, attempts, failures, worker: None, error: None }
     }

@@ -19,7 +19,9 @@ mod json_field;
 mod key_hash;
 mod key_order;
 mod offset_ranges;
+mod packed_table;
 mod record_filter;
+mod retry_states;
 mod settings;
 #[cfg(test)]
 mod tests;
@@ -33,11 +35,12 @@ pub use ack_state::{AckState, QueueAckStates};
 pub use dispatcher::QueueDispatcher;
 pub use dispatcher_types::{
     BlockingRecord, DeadLetterReason, DeliveryPolicy, DispatchedRecord, DispatcherInputRecord, JobState,
-    JobStatus, LeaseError, LeaseRequestOptions, PendingDeadLetter,
+    JobStatus, LeaseError, LeaseRequestOptions, MemoryAllowance, PendingDeadLetter,
 };
 pub use key_hash::key_hash;
 pub use offset_ranges::OffsetRanges;
 pub use record_filter::Filter;
+pub use retry_states::RetryStates;
 pub use settings::{
     Backoff, PauseInfo, PushSettings, QueueDefinition, QueueId, QueueMode, QueueOrigin, QueueSettings,
     QueueStartPosition, SETTINGS_BYTES_MAX, Secret, SigningSecret, TOPIC_URL_PREFIX,

@@ -1,19 +1,21 @@
 //! A set of offsets, stored as ranges.
 
-use std::collections::BTreeMap;
-
 use serde::{Deserialize, Serialize};
 use wire::ids::Offset;
 
+use super::packed_table::PackedTable;
 use crate::offset_gaps::OffsetGaps;
 
-/// A set of offsets, held as half-open ranges that neither overlap nor touch.
+/// A set of offsets, held as half-open ranges that neither overlap nor touch. Cheap to clone.
 ///
 /// Serialized as a list of pairs: the gap since the end of the previous range, and the length. If both are
 /// small, a range takes two bytes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "Vec<(u64, u64)>", into = "Vec<(u64, u64)>")]
-pub struct OffsetRanges(BTreeMap<u64, u64>);
+pub struct OffsetRanges(
+    /// The first offset and the length of each range.
+    PackedTable<2, 1>,
+);
 
 impl FromIterator<(u64, u64)> for OffsetRanges {
     fn from_iter<I: IntoIterator<Item = (u64, u64)>>(ranges: I) -> Self {
@@ -28,7 +30,7 @@ impl From<OffsetRanges> for Vec<(u64, u64)> {
         let mut previous_end = 0;
         let pair =
             |(first, end): (u64, u64)| (first - std::mem::replace(&mut previous_end, end), end - first);
-        ranges.0.into_iter().map(pair).collect()
+        ranges.iter().map(pair).collect()
     }
 }
 
@@ -52,23 +54,18 @@ impl OffsetRanges {
         if first >= end {
             return;
         }
-        let previous = self.0.range(..=first).next_back();
-        let first =
-            previous.filter(|(_, previous_end)| **previous_end >= first).map_or(first, |(start, _)| *start);
-        let mut end = end;
-        while let Some((start, other_end)) =
-            self.0.range(first..=end).next().map(|(start, end)| (*start, *end))
-        {
-            self.0.remove(&start);
-            end = end.max(other_end);
-        }
-        self.0.insert(first, end);
+        let touching =
+            |offset| self.0.at_or_before([offset]).filter(|[start, length]| start + length >= offset);
+        let end = touching(end).map_or(end, |[start, length]| start + length);
+        let first = touching(first).map_or(first, |[start, _]| start);
+        self.0.remove_range([first + 1], [end]);
+        self.0.insert([first, end - first]);
     }
 
     /// The exclusive end of the range that contains `offset`, or `None` if the offset is not in the set.
     #[must_use]
     pub fn range_end(&self, offset: u64) -> Option<u64> {
-        self.0.range(..=offset).next_back().map(|(_, end)| *end).filter(|end| *end > offset)
+        self.0.at_or_before([offset]).map(|[first, length]| first + length).filter(|end| *end > offset)
     }
 
     /// True if the offset is in the set.
@@ -85,17 +82,25 @@ impl OffsetRanges {
 
     /// Removes all offsets below `floor`.
     pub fn remove_below(&mut self, floor: u64) {
-        let straddling_end = self.range_end(floor);
-        self.0 = self.0.split_off(&floor);
-        if let Some(end) = straddling_end {
-            self.0.insert(floor, end);
+        if self.0.first().is_none_or(|[first, _]| first >= floor) {
+            return;
         }
+        if let Some(end) = self.range_end(floor) {
+            self.0.insert([floor, end - floor]);
+        }
+        self.0.remove_range([0], [floor]);
+    }
+
+    /// The size on the heap.
+    #[must_use]
+    pub fn memory_bytes(&self) -> usize {
+        self.0.memory_bytes()
     }
 
     /// Number of offsets.
     #[must_use]
     pub fn count(&self) -> u64 {
-        self.0.iter().map(|(first, end)| end - first).sum()
+        self.0.iter().map(|[_, length]| length).sum()
     }
 
     /// Number of offsets in `first..end` that are neither in the set nor in a gap.
@@ -119,7 +124,7 @@ impl OffsetRanges {
 
     /// The ranges in ascending order, as (inclusive start, exclusive end).
     pub fn iter(&self) -> impl Iterator<Item = (u64, u64)> + '_ {
-        self.0.iter().map(|(first, end)| (*first, *end))
+        self.0.iter().map(|[first, length]| (first, first + length))
     }
 }
 

@@ -10,6 +10,7 @@ use super::*;
 use crate::offset_gaps::OffsetGaps;
 
 mod crash_isolation;
+mod memory_limits;
 mod worker_protection;
 
 const QUEUE: QueueId = QueueId(Uuid::from_u128(1));

@@ -18,6 +18,8 @@ const MAX_WORKERS: usize = 10_000;
 const RETENTION_MS: i64 = 3_600_000;
 /// Above this number of workers, the silent ones are forgotten at once.
 const MAX_RETAINED_WORKERS: usize = 1_000;
+/// The memory of a worker, with an ID of ordinary length.
+const WORKER_BYTES: usize = 208;
 /// A worker gets this long to finish its jobs. It is not asked if one of them is already older.
 const DRAIN_MS: u32 = 30_000;
 /// A queue's only worker takes no further suspect after it has isolated for this long.
@@ -72,6 +74,7 @@ pub struct WorkerRegistry {
     /// When a worker last sent a request or lost a lease, within [`WITHHOLD_MS`].
     last_active_ms: Option<i64>,
     pruned_ms: i64,
+    is_short_of_memory: bool,
 }
 
 impl WorkerRegistry {
@@ -102,6 +105,17 @@ impl WorkerRegistry {
         self.stalled_since_ms
     }
 
+    /// The estimated size on the heap.
+    #[must_use]
+    pub fn memory_bytes(&self) -> usize {
+        self.workers.len() * WORKER_BYTES
+    }
+
+    /// While this is set, silent workers are forgotten at once.
+    pub fn set_short_of_memory(&mut self, is_short: bool) {
+        self.is_short_of_memory = is_short;
+    }
+
     fn prune(&mut self, now_ms: i64) {
         if now_ms < self.pruned_ms {
             // The clock was set back.
@@ -109,7 +123,8 @@ impl WorkerRegistry {
         }
         if now_ms - self.pruned_ms >= WORKER_TIMEOUT_MS {
             self.pruned_ms = now_ms;
-            let retention_ms = if self.workers.len() > MAX_RETAINED_WORKERS { 0 } else { RETENTION_MS };
+            let is_crowded = self.is_short_of_memory || self.workers.len() > MAX_RETAINED_WORKERS;
+            let retention_ms = if is_crowded { 0 } else { RETENTION_MS };
             self.workers.retain(|_, worker| now_ms < worker.live_until_ms + retention_ms);
         }
     }

@@ -24,7 +24,10 @@ impl Api {
             ("schemas", image.schemas.stored_bytes()),
             ("other_metadata", other_entries * METADATA_ENTRY_BYTES),
             ("parsed_schemas", self.schemas.cache_bytes()),
-            ("queue_read_ahead", self.queues.registry.read_ahead.used_bytes()),
+            (
+                "queue_read_ahead",
+                deps.partitions.memory_budget().used(engine::runtime::MemoryUse::QueueReadAhead),
+            ),
             ("fetch_sessions", session_partitions * SESSION_PARTITION_BYTES),
             ("time_series", self.0.time_series.memory_bytes()),
         ];

@@ -5,26 +5,22 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use engine::queue::{QueueDefinition, QueueId};
-use engine::runtime::{TaskScope, memory_limit};
+use engine::runtime::{MemoryBudget, TaskScope};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::queues::rate_limiter::RateLimiter;
 use crate::queues::runtime::actor::command::{LocalLeaderPartition, QueueTaskHandle};
 use crate::queues::runtime::actor::filter_scanner::FilterScanners;
-use crate::queues::runtime::actor::partition_leader_state::BrokerReadAheadBudget;
+use crate::queues::runtime::actor::partition_memory::QueueMemory;
 use crate::queues::share::ShareMemberTable;
 use crate::queues::webhook_pusher_interface::WebhookPusher;
-
-/// Maximum memory for records that queues read ahead, in bytes. The budget is also capped at a sixteenth of
-/// the memory limit.
-const MAX_READ_AHEAD_BYTES: usize = 256 << 20;
 
 /// This broker's queue tasks and their shared resources.
 pub(crate) struct QueueTaskRegistry {
     pub(crate) queue_tasks: Mutex<BTreeMap<QueueId, QueueTaskEntry>>,
     pub(crate) push_queues: watch::Sender<Arc<Vec<Arc<QueueDefinition>>>>,
-    pub(crate) read_ahead: Arc<BrokerReadAheadBudget>,
+    pub(crate) memory: Arc<QueueMemory>,
     pub(crate) filter_scanners: FilterScanners,
     /// The limiters of the queues whose rate this broker coordinates.
     pub(crate) rate_limiters: Mutex<BTreeMap<QueueId, RateLimiter>>,
@@ -43,14 +39,12 @@ pub(crate) struct QueueTaskEntry {
     pub(crate) stop: CancellationToken,
 }
 
-impl Default for QueueTaskRegistry {
-    fn default() -> Self {
+impl QueueTaskRegistry {
+    pub(crate) fn new(budget: MemoryBudget) -> Self {
         Self {
             queue_tasks: Mutex::default(),
             push_queues: watch::Sender::default(),
-            read_ahead: Arc::new(BrokerReadAheadBudget::new(
-                memory_limit().fraction(16, MAX_READ_AHEAD_BYTES),
-            )),
+            memory: QueueMemory::new(budget),
             filter_scanners: FilterScanners::default(),
             rate_limiters: Mutex::default(),
             pusher: OnceLock::new(),
@@ -59,9 +53,7 @@ impl Default for QueueTaskRegistry {
             share_members: Mutex::default(),
         }
     }
-}
 
-impl QueueTaskRegistry {
     pub(crate) fn queue_tasks(&self) -> MutexGuard<'_, BTreeMap<QueueId, QueueTaskEntry>> {
         self.queue_tasks.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -109,7 +101,7 @@ mod tests {
     #[test]
     fn each_queue_polls_every_leader_first_when_queues_take_turns() {
         for (queues, leaders) in [(1, 3), (2, 2), (3, 3), (6, 3), (5, 5)] {
-            let registry = QueueTaskRegistry::default();
+            let registry = QueueTaskRegistry::new(MemoryBudget::default());
             let firsts: Vec<_> = (0..queues * 20).map(|_| registry.next_first_leader(leaders)).collect();
             for leader in 0..leaders {
                 assert!(firsts.iter().step_by(queues).any(|first| *first == leader), "{queues}: {firsts:?}");

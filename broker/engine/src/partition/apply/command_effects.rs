@@ -20,7 +20,7 @@ use crate::partition::produce::batch_result::{BatchOutcome, EntryApplyReply};
 use crate::partition::storage::disk_guard::ExhaustedResource;
 use crate::partition::transaction::state::{TransactionChange, decode_transaction_changes};
 use crate::queue::SCHEDULE_QUEUE_ID;
-use crate::queue::{AckChange, decode_changes};
+use crate::queue::{AckChange, AckState, QueueAckStates, decode_changes};
 
 /// Idle time after which a producer expires, measured by entry timestamps. Equal to the default retention, so
 /// that a producer is known for as long as its records exist.
@@ -139,7 +139,10 @@ pub(super) fn apply_command(
 fn apply_ack_changes(inner: &mut AppliedReplicaState, changes: &[u8]) -> Result<EntryApplyReply, ApplyError> {
     for (queue, change) in decode_changes(changes)? {
         if !matches!(&change, AckChange::Copy(copy) if !inner.write_mode.accepts_copy(copy.generation)) {
+            let bytes = |states: &QueueAckStates| states.get(queue).map_or(0, AckState::memory_bytes);
+            let others = inner.ack_memory.bytes().saturating_sub(bytes(&inner.ack_states));
             inner.ack_states.apply(queue, &change);
+            inner.ack_memory.resize(others + bytes(&inner.ack_states));
         }
     }
     Ok(EntryApplyReply::default())
@@ -155,6 +158,7 @@ fn apply_log_start(
         "log start offset must not exceed the log end offset"
     );
     inner.ack_states.truncate_before(log_start.0);
+    inner.charge_ack_states();
     inner.transactions.prune_aborted(log_start);
     Ok(EntryApplyReply::default())
 }
@@ -246,6 +250,7 @@ fn apply_initial_offset(
     let was_set = inner.write_mode.mode == WriteMode::Writable && inner.log.set_initial_offset(offset)?;
     if was_set {
         inner.ack_states.truncate_before(offset.0);
+        inner.charge_ack_states();
     }
     let outcome = BatchOutcome::Appended { base_offset: offset };
     Ok(EntryApplyReply { outcomes: was_set.then_some(outcome).into_iter().collect() })

@@ -30,7 +30,9 @@ use crate::partition::storage::compaction_state::{CompactionState, CompactionSta
 use crate::partition::storage::manifest::ReplicaStateManifest;
 use crate::partition::transaction::state::{AbortedRanges, PartitionTransactions};
 use crate::queue::QueueAckStates;
-use crate::runtime::{FatalShutdown, InternalBrokerEvent, ReplicaEventReporter};
+use crate::runtime::{
+    FatalShutdown, InternalBrokerEvent, MemoryBudget, MemoryReservation, ReplicaEventReporter,
+};
 
 /// An unflushed byte count large enough to force the replica into the next flush.
 const FORCE_FLUSH_BYTES: usize = 1 << 40;
@@ -52,6 +54,8 @@ pub(crate) struct AppliedReplicaState {
     pub partial: Option<PartiallyAppliedEntry>,
     /// Ack state of each queue on this partition.
     pub ack_states: QueueAckStates,
+    /// The memory of `ack_states`. A replica cannot refuse a change, so this only leaves less for the dispatchers.
+    pub ack_memory: MemoryReservation,
     /// Compaction progress.
     pub compaction: CompactionState,
     /// Statistics of the compaction rounds run by this replica.
@@ -173,6 +177,11 @@ impl AppliedReplicaState {
         self.transactions.stable_offset(self.end()).max(self.log.log_start())
     }
 
+    /// Updates `ack_memory` after a change that affects all queues.
+    pub(crate) fn charge_ack_states(&mut self) {
+        self.ack_memory.resize(self.ack_states.memory_bytes());
+    }
+
     /// The state as of the last applied entry.
     pub(crate) fn manifest(&self) -> ReplicaStateManifest {
         let ack_states = match mutant::is_active(Mutant::AckStateNotInSnapshot) {
@@ -245,6 +254,8 @@ pub(crate) struct ReplicaLogEnv {
     pub root: PathBuf,
     /// Filesystem access.
     pub disk: Arc<dyn Disk>,
+    /// The budget that the ack states are charged to.
+    pub memory: MemoryBudget,
     /// Stops the broker after a fatal error.
     pub fatal: FatalShutdown,
     /// Provides the cluster's feature level.

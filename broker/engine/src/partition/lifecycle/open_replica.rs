@@ -38,7 +38,7 @@ use crate::partition::storage::state_file;
 use crate::partition::storage::state_file::StateFileError;
 use crate::partition::storage::wait_for_disk_space::DiskResourceWaiter;
 use crate::raft::{BoxedStateMachine, OpenGroupSpec, RaftTimingProfile};
-use crate::runtime::{FatalShutdown, format_error_chain};
+use crate::runtime::{FatalShutdown, MemoryUse, format_error_chain};
 
 /// Timeout for refreshing the metadata image from a quorum of the metadata group.
 const METADATA_REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
@@ -148,6 +148,7 @@ async fn open_intact_log(
             },
             root: shared.root.clone(),
             disk: shared.env.disk.clone(),
+            memory: shared.env.memory.clone(),
             fatal: shared.env.fatal.clone(),
             metadata: shared.metadata.clone(),
             dirty: shared.dirty.clone(),
@@ -385,7 +386,8 @@ fn open_log(
     // Has an effect only before the first entry is applied, so all replicas assign the same offsets.
     log.set_initial_offset(initial_offset).map_err(failed)?;
     tracing::debug!(raft_group = %identity.group, ?report, "opened partition log");
-    let inner = AppliedReplicaState {
+    let mut inner = AppliedReplicaState {
+        ack_memory: env.memory.reservation(MemoryUse::QueueState),
         sequence_conflicts: 0,
         log,
         applied: manifest.as_ref().and_then(|manifest| manifest.last_applied),
@@ -404,6 +406,7 @@ fn open_log(
         write_mode: manifest.as_ref().map(|manifest| manifest.write_mode).unwrap_or_default(),
         transactions: manifest.as_ref().map(|manifest| manifest.transactions.clone()).unwrap_or_default(),
     };
+    inner.charge_ack_states();
     if inner.applied_gaps.end().is_some() {
         env.unreported_gaps.add(identity.group, identity.replica, inner.applied_gaps.clone());
     }

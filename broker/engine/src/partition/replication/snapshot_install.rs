@@ -218,6 +218,7 @@ fn install_segments(
     inner.applied = manifest.last_applied;
     inner.membership = manifest.membership.clone();
     inner.ack_states = manifest.ack_states.clone();
+    inner.charge_ack_states();
     inner.compaction = manifest.compaction;
     inner.transactions = manifest.transactions.clone();
     inner.write_mode = manifest.write_mode;

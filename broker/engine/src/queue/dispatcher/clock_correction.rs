@@ -2,20 +2,21 @@
 //! has caught up again, which can take days.
 
 use super::parked_records::PARKED_DUE_MS;
-use super::unacked_record::SuspectWait;
-use super::{BlockedRecordAckState, QueueDispatcher, RecordDeliveryState, RecordRetryState};
+use super::unacked_record::{SuspectWait, UnackedRecord};
+use super::{BlockedRecordAckState, QueueDispatcher, RecordDeliveryState, RecordRetryState, RetryStates};
 
 impl QueueDispatcher {
     /// Moves every lease expiry and retry `step_ms` earlier, after the time was set back by that much to `now_ms`.
-    /// Delayed records keep their due time, because they are not in `pending` before their first delivery.
+    /// Delayed records keep their due time, because they are only in `delayed` before their first delivery.
     /// Returns the retry state to write to the ack state.
-    pub fn move_deadlines_back(&mut self, step_ms: i64, now_ms: i64) -> Vec<(u64, RecordRetryState)> {
+    pub fn move_deadlines_back(&mut self, step_ms: i64, now_ms: i64) -> RetryStates {
         let move_back = |time_ms: &mut i64| {
             *time_ms = time_ms.saturating_sub(step_ms);
             *time_ms
         };
         self.suspects.isolated.clear();
-        let mut retries = Vec::new();
+        self.retries = self.retries.moved_back(step_ms);
+        let mut retries = self.retries.clone();
         for (&offset, entry) in &mut self.pending {
             if let SuspectWait::Until(until_ms) = &mut entry.suspect_wait {
                 move_back(until_ms);
@@ -29,7 +30,7 @@ impl QueueDispatcher {
                     continue;
                 }
                 RecordDeliveryState::Delayed(due_ms) => {
-                    self.delayed.remove(&(*due_ms, offset));
+                    self.delayed.remove((*due_ms, offset));
                     self.delayed.insert((move_back(due_ms), offset));
                     *due_ms
                 }
@@ -38,12 +39,17 @@ impl QueueDispatcher {
             };
             let (attempts, failures, rejected) = (entry.attempts, entry.failures, entry.rejected);
             if (attempts > 0 || failures > 0) && entry.early_ack == BlockedRecordAckState::NotAcked {
-                retries.push((offset, RecordRetryState { attempts, failures, due_ms, rejected }));
+                retries.insert(offset, RecordRetryState { attempts, failures, due_ms, rejected });
             }
         }
-        for (&offset, retry) in &mut self.retries {
-            move_back(&mut retry.due_ms);
-            retries.push((offset, *retry));
+        for row in self.backoff.clone().iter() {
+            let (offset, UnackedRecord { state, attempts, failures, .. }) = self.decode_backoff(row);
+            let RecordDeliveryState::Delayed(from_ms) = state else { continue };
+            let due_ms = from_ms.saturating_sub(step_ms);
+            self.move_due_time(offset, from_ms, due_ms);
+            if attempts > 0 || failures > 0 {
+                retries.insert(offset, RecordRetryState { attempts, failures, due_ms, rejected: false });
+            }
         }
         retries
     }
@@ -88,7 +94,7 @@ mod tests {
             let retry = dispatcher.nack(0, STEP_MS + 100, None, STEP_MS);
 
             assert_eq!(
-                dispatcher.move_deadlines_back(STEP_MS, 0),
+                dispatcher.move_deadlines_back(STEP_MS, 0).iter().collect::<Vec<_>>(),
                 [(0, RecordRetryState { due_ms: 100, ..retry })]
             );
             assert!(lease(&mut dispatcher, 99).is_empty());

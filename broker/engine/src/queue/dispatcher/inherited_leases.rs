@@ -35,12 +35,13 @@ impl QueueDispatcher {
     /// Takes over a lease that [`QueueDispatcher::check_lease`] has accepted.
     pub(super) fn adopt_lease(&mut self, offset: u64, lease: u64, until_ms: i64, now_ms: i64) {
         if offset < self.next_offset {
+            self.unpack(offset);
             self.remove_from_index(offset);
             self.lease_record(offset, lease, now_ms..until_ms, LeaseHolder::Inherited);
             return;
         }
         // A delivery is stored only when it ends, so the stored count lacks this one.
-        let attempts = self.retries.get(&offset).map_or(0, |retry| retry.attempts).saturating_add(1);
+        let attempts = self.retries.get(offset).map_or(0, |retry| retry.attempts).saturating_add(1);
         let remaining_ms = remaining_ms(until_ms, now_ms);
         self.unread_leases.insert(offset, TransferredLease { lease, remaining_ms, attempts });
     }

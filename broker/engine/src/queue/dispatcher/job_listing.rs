@@ -1,7 +1,7 @@
 //! Describes the unfinished records for operators, and ends their backoff on request.
 
 use super::QueueDispatcher;
-use super::unacked_record::{BlockedRecordAckState, RecordDeliveryState};
+use super::unacked_record::{BlockedRecordAckState, RecordDeliveryState, UnackedRecord};
 use crate::queue::{JobState, JobStatus, RecordRetryState};
 
 impl QueueDispatcher {
@@ -9,7 +9,7 @@ impl QueueDispatcher {
     /// acknowledged, has not been read, or is a delayed record that is tracked only by its due time.
     #[must_use]
     pub fn record_status(&self, offset: u64) -> Option<(u32, &'static str, Option<i64>)> {
-        let entry = self.pending.get(&offset)?;
+        let entry = self.entry(offset)?;
         Some(match entry.state {
             RecordDeliveryState::Ready if self.suspects.waiting.contains(&offset) => {
                 (entry.attempts, "waiting to run alone after a crash", None)
@@ -52,10 +52,12 @@ impl QueueDispatcher {
 
     /// Makes a record due that waits for its backoff. Returns the retry state to write to the ack state.
     pub fn end_backoff(&mut self, offset: u64, now_ms: i64) -> Option<RecordRetryState> {
-        if let Some(unread) = self.retries.get_mut(&offset).filter(|retry| retry.due_ms > now_ms) {
-            unread.due_ms = 0;
-            return Some(*unread);
+        if let Some(unread) = self.retries.get(offset).filter(|retry| retry.due_ms > now_ms) {
+            let retry = RecordRetryState { due_ms: 0, ..unread };
+            self.retries.insert(offset, retry);
+            return Some(retry);
         }
+        self.unpack(offset);
         let entry = self.pending.get_mut(&offset)?;
         let retry = RecordRetryState {
             attempts: entry.attempts,
@@ -79,7 +81,8 @@ impl QueueDispatcher {
     /// An upper bound on the records that can be leased now, including those that follow another with their key.
     #[must_use]
     pub fn max_deliverable(&self) -> usize {
-        self.pending.len().saturating_sub(self.leased.len() + self.delayed.len()).max(self.ready.len())
+        let unpacked_delayed = self.delayed.len() - self.backoff.len();
+        self.pending.len().saturating_sub(self.leased.len() + unpacked_delayed).max(self.ready.len())
     }
 
     /// The number of failed deliveries of each ready record, in the order of delivery.
@@ -89,34 +92,41 @@ impl QueueDispatcher {
 
     /// The running and retrying records from offset `from` on, in offset order.
     pub fn jobs_from(&self, from: u64) -> impl Iterator<Item = JobStatus> {
-        let delivered = self.pending.range(from..).filter(|(_, entry)| {
-            (entry.attempts > 0 || entry.failures > 0) && entry.early_ack == BlockedRecordAckState::NotAcked
+        let mut pending = self
+            .pending
+            .range(from..)
+            .filter_map(|(offset, entry)| self.job_status(*offset, entry))
+            .peekable();
+        let packed = self.backoff.iter_from([from]).map(|row| self.decode_backoff(row));
+        let mut packed = packed.filter_map(|(offset, entry)| self.job_status(offset, &entry)).peekable();
+        let read = std::iter::from_fn(move || {
+            let is_first = |job: &JobStatus| pending.peek().is_none_or(|other| job.offset < other.offset);
+            packed.next_if(is_first).or_else(|| pending.next())
         });
-        let read = delivered.filter_map(|(&offset, entry)| {
-            let state = match entry.state {
-                RecordDeliveryState::Completing => return None,
-                RecordDeliveryState::Leased { until_ms, .. } => {
-                    JobState::Running { since_ms: entry.leased_ms, until_ms }
-                }
-                RecordDeliveryState::Ready if self.suspects.waiting.contains(&offset) => JobState::Suspect,
-                RecordDeliveryState::Ready => JobState::Retrying { due_ms: 0 },
-                RecordDeliveryState::Delayed(_) if entry.is_suspect(self.policy.max_attempts) => {
-                    JobState::Suspect
-                }
-                RecordDeliveryState::Delayed(due_ms) => JobState::Retrying { due_ms },
-                RecordDeliveryState::Blocked(_) => JobState::Blocked,
-            };
-            let (attempts, failures) = (entry.attempts, entry.failures);
-            Some(JobStatus {
-                offset,
-                state,
-                attempts,
-                failures,
-                worker: entry.worker.clone(),
-                error: entry.error.clone(),
-            })
-        });
-        let unread = self.retries.range(from..).filter(|(offset, _)| self.needs_record(**offset));
-        read.chain(unread.map(|(offset, retry)| JobStatus::from_retry(*offset, retry)))
+        let unread = self.retries.iter_from(from).filter(|(offset, _)| self.needs_record(*offset));
+        read.chain(unread.map(|(offset, retry)| JobStatus::from_retry(offset, retry)))
+    }
+
+    /// Returns `None` for a record that has never been delivered or is finished.
+    fn job_status(&self, offset: u64, entry: &UnackedRecord) -> Option<JobStatus> {
+        let (attempts, failures) = (entry.attempts, entry.failures);
+        if (attempts, failures) == (0, 0) || entry.early_ack != BlockedRecordAckState::NotAcked {
+            return None;
+        }
+        let state = match entry.state {
+            RecordDeliveryState::Completing => return None,
+            RecordDeliveryState::Leased { until_ms, .. } => {
+                JobState::Running { since_ms: entry.leased_ms, until_ms }
+            }
+            RecordDeliveryState::Ready if self.suspects.waiting.contains(&offset) => JobState::Suspect,
+            RecordDeliveryState::Ready => JobState::Retrying { due_ms: 0 },
+            RecordDeliveryState::Delayed(_) if entry.is_suspect(self.policy.max_attempts) => {
+                JobState::Suspect
+            }
+            RecordDeliveryState::Delayed(due_ms) => JobState::Retrying { due_ms },
+            RecordDeliveryState::Blocked(_) => JobState::Blocked,
+        };
+        let (worker, error) = (entry.worker.clone(), self.texts.get(entry.error));
+        Some(JobStatus { offset, state, attempts, failures, worker, error })
     }
 }

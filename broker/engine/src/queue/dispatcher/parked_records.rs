@@ -1,6 +1,5 @@
 //! Parks records that cannot be processed until a deleted topic is restored or purged, which may take days.
-//! Parked records that never failed do not count towards the limit on pending records, so they do not stop
-//! the queue from reading.
+//! Parked records that never failed take as little memory as delayed records.
 
 use wire::ids::TopicId;
 
@@ -22,15 +21,16 @@ impl QueueDispatcher {
         entry.state = RecordDeliveryState::Delayed(PARKED_DUE_MS);
         if entry.failures == 0 {
             self.remove_pending(offset);
+            self.has_delayed_records = true;
         }
         self.delayed.insert((PARKED_DUE_MS, offset));
-        self.parked.entry(topic).or_default().push(offset);
+        self.parked.entry(topic).or_default().insert([offset]);
     }
 
     /// Makes the records that were parked for `topic` due immediately.
     pub fn unpark(&mut self, topic: TopicId, now_ms: i64) {
-        for offset in self.parked.remove(&topic).unwrap_or_default() {
-            if !self.delayed.remove(&(PARKED_DUE_MS, offset)) {
+        for [offset] in self.parked.remove(&topic).unwrap_or_default().iter() {
+            if !self.delayed.remove((PARKED_DUE_MS, offset)) {
                 continue;
             }
             self.delayed.insert((now_ms, offset));

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use wire::lease::LAST_ATTEMPT_FLAG;
 
 use super::unacked_record::{BlockedRecordAckState, LeaseHolder, RecordDeliveryState, UnackedRecord};
-use super::{MAX_DELAYED_RECORDS, ONE_PER_KEY_FLAG, QueueDispatcher};
+use super::{ONE_PER_KEY_FLAG, QueueDispatcher};
 use crate::queue::ack_change::RecordRetryState;
 use crate::queue::dispatcher_types::{DeadLetterReason, LeaseError};
 
-/// Number of recently completed records whose final lease is remembered.
+/// The final leases of this many recently completed records are remembered, unless memory is short.
 const MAX_FINAL_LEASES: usize = 4_096;
 
 impl QueueDispatcher {
@@ -35,13 +35,13 @@ impl QueueDispatcher {
                 false => Err(LeaseError::Unknown),
             };
         }
-        let entry = self.pending.get(&offset).filter(|entry| {
+        let entry = self.entry(offset).filter(|entry| {
             entry.state != RecordDeliveryState::Completing
                 && entry.early_ack == BlockedRecordAckState::NotAcked
         });
         let Some(entry) = entry else {
-            return Err(match self.final_leases.get(&offset) {
-                Some(final_lease) if *final_lease != lease => LeaseError::Expired,
+            return Err(match self.final_leases.iter().find_map(|leases| leases.get([offset])) {
+                Some([_, final_lease]) if final_lease != lease => LeaseError::Expired,
                 _ => LeaseError::AlreadyAcked,
             });
         };
@@ -73,13 +73,10 @@ impl QueueDispatcher {
     }
 
     pub(super) fn remember_final_lease(&mut self, offset: u64, lease: u64) {
-        if self.final_leases.insert(offset, lease).is_none() {
-            self.final_lease_order.push_back(offset);
-        }
-        if self.final_lease_order.len() > MAX_FINAL_LEASES
-            && let Some(oldest) = self.final_lease_order.pop_front()
-        {
-            self.final_leases.remove(&oldest);
+        let [newer, older] = &mut self.final_leases;
+        newer.insert([offset, lease]);
+        if newer.len() >= MAX_FINAL_LEASES || newer.memory_bytes() > self.allowance.floor_bytes / 4 {
+            *older = std::mem::take(newer);
         }
     }
 
@@ -88,6 +85,7 @@ impl QueueDispatcher {
             self.acked_unread.add(offset, offset + 1);
             return;
         }
+        self.unpack(offset);
         self.remove_from_index(offset);
         if let Some(entry) = self.pending.get_mut(&offset) {
             match entry.state {
@@ -101,7 +99,7 @@ impl QueueDispatcher {
     /// Number of failed deliveries of the record that this dispatcher knows of.
     #[must_use]
     pub fn failures(&self, offset: u64) -> u32 {
-        self.pending.get(&offset).map_or(0, |entry| entry.failures)
+        self.entry(offset).map_or(0, |entry| entry.failures)
     }
 
     /// True if the record is still delayed and has no failed delivery. `None` until the dispatcher has read
@@ -109,20 +107,18 @@ impl QueueDispatcher {
     #[must_use]
     pub fn is_cancellable(&self, offset: u64) -> Option<bool> {
         if offset >= self.next_offset {
-            // At the limit on delayed records the dispatcher stops reading, so the record cannot have been
-            // delivered.
-            return (self.delayed.len() >= MAX_DELAYED_RECORDS).then_some(true);
+            return None;
         }
         let is_cancellable = |entry: &UnackedRecord| {
             matches!(entry.state, RecordDeliveryState::Delayed(_)) && entry.failures == 0
         };
-        Some(self.pending.get(&offset).is_none_or(is_cancellable))
+        Some(self.entry(offset).as_deref().is_none_or(is_cancellable))
     }
 
     /// Acknowledges a record without a lease, even if a worker holds it or it has never been delivered.
     pub fn cancel(&mut self, offset: u64) {
-        if offset < self.next_offset && !self.pending.contains_key(&offset) {
-            self.cancelled.insert(offset);
+        if offset < self.next_offset && self.entry(offset).is_none() {
+            self.cancel_delayed(offset);
         } else {
             self.mark_acked(offset);
         }
@@ -172,8 +168,9 @@ impl QueueDispatcher {
         error: Option<Arc<str>>,
         now_ms: i64,
     ) -> RecordRetryState {
+        self.unpack(offset);
+        self.set_error(offset, error);
         if let Some(entry) = self.pending.get_mut(&offset) {
-            entry.error = error.or(entry.error.take());
             entry.clear_suspicion();
         }
         self.remove_from_index(offset);
@@ -183,6 +180,7 @@ impl QueueDispatcher {
     /// Releases a leased record for redelivery at `due_ms` without counting a failure. Returns the retry
     /// state to write to the ack state.
     pub fn release(&mut self, offset: u64, due_ms: i64, now_ms: i64) -> RecordRetryState {
+        self.unpack(offset);
         if due_ms > now_ms {
             self.clear_if_isolated(offset);
         }
@@ -202,6 +200,14 @@ impl QueueDispatcher {
         }
     }
 
+    /// Dead-letters a leased record of an unordered queue that turned out to be expired when it was loaded.
+    pub fn expire_delivery(&mut self, offset: u64, lease: u64) {
+        if self.is_leased(offset, lease) {
+            self.pending.entry(offset).and_modify(|entry| entry.attempts = entry.attempts.saturating_sub(1));
+            self.dead_letter(offset, DeadLetterReason::Expired, None);
+        }
+    }
+
     /// Extends a lease that the caller has checked until `until_ms`.
     pub fn extend(&mut self, offset: u64, lease: u64, until_ms: i64, now_ms: i64) {
         self.record_renewal(offset, now_ms);
@@ -217,6 +223,7 @@ impl QueueDispatcher {
     /// Marks a record as permanently rejected by its worker. Returns the retry state to write to the ack
     /// state.
     pub fn reject(&mut self, offset: u64, error: Option<Arc<str>>) -> RecordRetryState {
+        self.unpack(offset);
         let entry = self.pending.entry(offset).or_default();
         entry.rejected = true;
         let retry = RecordRetryState {
@@ -227,7 +234,7 @@ impl QueueDispatcher {
         };
         if let RecordDeliveryState::Blocked(_) = entry.state {
             // The record is dead-lettered when it reaches the head of its key queue.
-            entry.error = error;
+            self.set_error(offset, error);
         } else {
             self.dead_letter(offset, DeadLetterReason::Rejected, error);
         }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use wire::record::OwnedRecord;
 
+use super::shared_texts::TextId;
 use crate::queue::dispatcher_types::DispatcherInputRecord;
 
 /// A record with this many consecutive expiries is a suspect, however many attempts it has left.
@@ -34,7 +35,11 @@ pub(super) struct UnackedRecord {
     pub(super) expires_ms: i64,
     pub(super) bytes: usize,
     pub(super) record: Option<Arc<OwnedRecord>>,
-    pub(super) error: Option<Arc<str>>,
+    pub(super) error: TextId,
+    /// The size of the error that the record's dead letter holds until it is written.
+    pub(super) dead_letter_bytes: usize,
+    /// True if the record has become due and has not been leased since.
+    pub(super) has_taken_credit: bool,
     /// Whether the record was acknowledged before it reached the head of its key queue.
     pub(super) early_ack: BlockedRecordAckState,
     /// The lease that was revoked when an earlier record with the same key was requeued.
@@ -116,7 +121,9 @@ impl Default for UnackedRecord {
             expires_ms: i64::MAX,
             bytes: DispatcherInputRecord::OVERHEAD_BYTES,
             record: None,
-            error: None,
+            error: 0,
+            dead_letter_bytes: 0,
+            has_taken_credit: false,
             early_ack: BlockedRecordAckState::NotAcked,
             revoked_lease: 0,
             last_holder: LeaseHolder::Unknown,

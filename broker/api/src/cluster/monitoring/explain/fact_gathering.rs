@@ -10,7 +10,7 @@ use diagnostics::{
     MembershipChange, Queue, RejectedRecords, SubjectKind,
 };
 use engine::metadata::image::MetadataImage;
-use engine::queue::{OffsetRanges, QueueSettings};
+use engine::queue::QueueSettings;
 use futures::StreamExt as _;
 use futures::future::join_all;
 use tokio::time::{Instant, timeout_at};
@@ -250,12 +250,7 @@ impl Api {
             queue.partitions.iter().filter_map(|entry| Some((entry, entry.result.as_ref().ok()?.blocking?)));
         let (entry, record) = records.max_by_key(|(_, record)| record.blocked)?;
         let tp = TopicPartition { topic: entry.topic.clone(), partition: entry.partition };
-        let (read, _) = self
-            .queues
-            .read_unacked(&tp, record.offset, &OffsetRanges::default(), deadline)
-            .await
-            .unwrap_or_default();
-        let key = read.into_iter().find(|read| read.offset.0 == record.offset).and_then(|read| read.key);
+        let key = self.queues.read_record(&tp, record.offset, deadline).await.ok().and_then(|read| read.key);
         Some(BlockingQueueRecord {
             partition: tp.to_string(),
             offset: record.offset,

@@ -26,9 +26,9 @@ impl QueueTask {
         if step_ms >= MIN_STEP_BACK_MS {
             for partition in self.partitions.values_mut() {
                 let buffered = &mut partition.outbox.retries;
-                buffered.values_mut().for_each(|retry| retry.due_ms = retry.due_ms.saturating_sub(step_ms));
+                *buffered = buffered.moved_back(step_ms);
                 if let Some(dispatcher) = &mut partition.dispatcher {
-                    buffered.extend(dispatcher.move_deadlines_back(step_ms, sample.now_ms));
+                    buffered.extend(dispatcher.move_deadlines_back(step_ms, sample.now_ms).iter());
                 }
             }
         }

@@ -134,6 +134,8 @@ pub(crate) struct QueueTaskHandle {
     pub(crate) sender: mpsc::Sender<QueueCommand>,
     /// Since when crash suspects have been stalled, or `i64::MAX`. Health checks cannot wait for a response.
     pub(crate) stalled_since_ms: Arc<AtomicI64>,
+    /// Since when the memory limit has stopped a partition, or `i64::MAX`.
+    pub(crate) memory_limited_since_ms: Arc<AtomicI64>,
 }
 
 impl QueueTaskHandle {

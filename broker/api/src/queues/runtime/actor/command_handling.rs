@@ -177,14 +177,19 @@ impl QueueTask {
             self.partitions.insert(
                 id,
                 existing.unwrap_or_else(|| {
-                    QueuePartitionLeaderState::new(id, topic, replica, self.generations.clone())
+                    QueuePartitionLeaderState::new(
+                        id,
+                        topic,
+                        replica,
+                        self.generations.clone(),
+                        self.api.registry.memory.clone(),
+                    )
                 }),
             );
         }
         for partition in previous.values_mut() {
             partition.reset_dispatcher(&not_leader_error());
             partition.fail_deferred(&not_leader_error());
-            partition.update_budget(&self.read_ahead);
         }
     }
 
@@ -304,7 +309,7 @@ fn next_jitter(last: u64) -> u64 {
 
 fn schedule_backlog_error() -> ApiError {
     ApiError::new(ErrorCode::Overloaded, "the delayed record has not been loaded by the scheduler yet")
-        .reason("too many overdue delayed records are waiting for their topics to accept them")
+        .reason("earlier delayed records use all the memory that the broker has for them")
         .retry_after_ms(1_000)
 }
 

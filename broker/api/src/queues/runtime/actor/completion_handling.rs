@@ -100,11 +100,12 @@ impl QueueTask {
                 let last_lease = issued.max(u64::from(epoch.0) << 32);
                 // Retries and cancellations that are still in the outbox are not in the ack state yet, so apply
                 // them to the new dispatcher.
-                state.retries.extend(&partition.outbox.retries);
+                state.retries.extend(partition.outbox.retries.iter());
                 let mut dispatcher = QueueDispatcher::new(&state, policy, last_lease);
                 dispatcher.set_crash_backoff(backoff);
                 partition.outbox.acked.iter().for_each(|range| dispatcher.cancel_unread(range));
                 partition.dispatcher = Some(dispatcher);
+                partition_io::skip_retries(partition);
                 (partition.has_ack_state, partition.init_failed) = (true, false);
             }
             Err(error) => {
@@ -139,6 +140,9 @@ impl QueueTask {
                         dispatcher.cancel(offset);
                         partition.outbox.acked.add(offset, offset + 1);
                     }
+                }
+                (UndeliveredReason::Expired, Some(dispatcher)) => {
+                    records.into_iter().for_each(|(offset, lease)| dispatcher.expire_delivery(offset, lease));
                 }
                 (_, None) => {}
             }
@@ -222,8 +226,10 @@ impl QueueTask {
         partition.in_flight.reading = false;
         let result = chunk.map(|chunk| {
             let has_reached_end = chunk.has_reached_end;
-            partition_io::add_chunk(partition, chunk, &self.queue, &self.selector, now_ms, &self.read_ahead);
-            if has_reached_end {
+            let was_accepted = partition_io::add_chunk(partition, chunk, &self.queue, &self.selector, now_ms);
+            partition.memory.record_read(was_accepted);
+            partition_io::skip_retries(partition);
+            if has_reached_end && was_accepted {
                 partition_io::start_filter_watch(
                     partition,
                     &self.queue,
@@ -234,7 +240,6 @@ impl QueueTask {
             }
         });
         record_read_result(partition, result);
-        partition.update_budget(&self.read_ahead);
     }
 }
 

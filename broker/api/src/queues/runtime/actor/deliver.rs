@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use engine::metadata::feature_level;
 use engine::partition::Replica;
-use engine::queue::{DispatchedRecord, DispatcherInputRecord, QueueId};
+use engine::queue::{DispatchedRecord, DispatcherInputRecord, QueueDefinition, QueueMode};
 use futures::future::join_all;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
@@ -20,6 +20,7 @@ use crate::queues::runtime::actor::io_completion::{
     QueueIoCompletion, UndeliveredReason, UndeliveredRecords,
 };
 use crate::queues::runtime::actor::log_reads::read_offsets;
+use crate::queues::runtime::actor::partition_io::expires_ms;
 use crate::queues::runtime::actor::partition_leader_state::{
     QueuePartitionLeaderState, SharedLeadershipCheck, not_leader_error,
 };
@@ -27,7 +28,8 @@ use crate::queues::runtime::actor::partition_leader_state::{
 /// Leased records from one partition that are about to be sent to a worker.
 pub(crate) struct PendingLeasedDelivery {
     partition_id: TopicIdPartition,
-    queue: QueueId,
+    queue: Arc<QueueDefinition>,
+    leased_ms: i64,
     /// The topic id that the lease checksums cover, or `None` if they cover the topic name.
     checksum_topic: Option<TopicId>,
     /// True if the leases include the range of delivered offsets.
@@ -47,6 +49,8 @@ struct DeliveryLoadResult {
     bytes: usize,
     /// Offsets that were removed from the log after they were leased.
     removed: BTreeSet<u64>,
+    /// Offsets that had expired when they were leased.
+    expired: BTreeSet<u64>,
     /// Offsets that did not fit into the response.
     deferred: BTreeSet<u64>,
 }
@@ -54,13 +58,14 @@ struct DeliveryLoadResult {
 impl PendingLeasedDelivery {
     pub(crate) fn new(
         partition: &QueuePartitionLeaderState,
-        queue: QueueId,
-        level: u32,
+        queue: &Arc<QueueDefinition>,
+        (level, leased_ms): (u32, i64),
         records: Vec<DispatchedRecord>,
     ) -> Self {
         Self {
             partition_id: partition.id,
-            queue,
+            queue: queue.clone(),
+            leased_ms,
             checksum_topic: (level >= feature_level::LEASE_TOPIC_IDS).then_some(partition.id.topic),
             includes_offsets: level >= feature_level::LEASE_OFFSETS,
             generation: partition.generation,
@@ -81,6 +86,23 @@ impl PendingLeasedDelivery {
         }
         self.leader_check.confirm(&self.replica).await?;
         if self.replica.leader_epoch() == self.epoch { Ok(()) } else { Err(not_leader_error()) }
+    }
+
+    /// The retries among the loaded records that have expired. A dispatcher that skipped them does not know their expiry.
+    fn expired_offsets(&self, loaded: &BTreeMap<u64, Arc<OwnedRecord>>, cutoff: u64) -> BTreeSet<u64> {
+        let may_be_skipped = self.queue.settings.mode != QueueMode::KeyedQueue;
+        let retries = self
+            .records
+            .iter()
+            .filter(|leased| may_be_skipped && leased.attempt > 1 && leased.offset < cutoff);
+        let is_expired = |record: &&Arc<OwnedRecord>| {
+            expires_ms(record, (&self.topic, &self.replica), &self.queue, self.leased_ms) <= self.leased_ms
+        };
+        retries
+            .filter_map(|leased| loaded.get(&leased.offset))
+            .filter(is_expired)
+            .map(|record| record.offset.0)
+            .collect()
     }
 
     /// Loads up to about `budget` bytes of records, and at least one record if any still exists and fits into a
@@ -111,12 +133,15 @@ impl PendingLeasedDelivery {
             .map(|record| (record.offset.0, DispatcherInputRecord::size(record)));
         let overflow = first_overflowing_offset(sizes, used_bytes, cached_bytes + read_bytes);
         let cutoff = deferred.first().copied().into_iter().chain(overflow).min().unwrap_or(u64::MAX);
-        let sent = self.records.iter().filter(|leased| leased.offset < cutoff).filter_map(|leased| {
+        let expired = self.expired_offsets(&loaded, cutoff);
+        let is_sent =
+            |leased: &&DispatchedRecord| leased.offset < cutoff && !expired.contains(&leased.offset);
+        let sent = self.records.iter().filter(is_sent).filter_map(|leased| {
             let record = leased.record.as_ref().or_else(|| loaded.get(&leased.offset))?.clone();
             let DispatchedRecord { attempt, until_ms, failures, lease, .. } = *leased;
             Some(DeliveredRecord { record, attempt, until_ms, failures, lease })
         });
-        let Self { partition_id, queue, checksum_topic, includes_offsets, epoch, .. } = *self;
+        let Self { partition_id, checksum_topic, includes_offsets, epoch, .. } = *self;
         let (topic, records) = (self.topic.clone(), sent.collect());
         Ok(DeliveryLoadResult {
             ready: DeliveredPartitionRecords {
@@ -124,11 +149,12 @@ impl PendingLeasedDelivery {
                 topic,
                 epoch,
                 records,
-                queue,
+                queue: self.queue.id,
                 checksum_topic,
                 includes_offsets,
             },
             bytes: cached_bytes + read_bytes,
+            expired,
             removed: scanned
                 .iter()
                 .copied()
@@ -181,7 +207,7 @@ pub(crate) async fn deliver(
     request: PendingReceive,
 ) -> QueueIoCompletion {
     let _tokens: Vec<_> = deliveries.iter().map(|delivery| delivery.in_flight_token.clone()).collect();
-    let (max_bytes, mut needs_download) = (request.max_bytes, false);
+    let (max_bytes, mut may_wait) = (request.max_bytes, false);
     let confirmed = join_all(deliveries.into_iter().map(|delivery| async {
         let confirmed = delivery.confirm_leadership().await;
         (delivery, confirmed)
@@ -198,10 +224,19 @@ pub(crate) async fn deliver(
             Err(error) => Err(error),
         };
         match loaded {
-            Ok(DeliveryLoadResult { ready, bytes, removed, deferred }) => {
-                records.push(ready);
+            Ok(DeliveryLoadResult { ready, bytes, removed, expired, deferred }) => {
+                if expired.is_empty() || !ready.records.is_empty() {
+                    records.push(ready);
+                }
+                if !expired.is_empty() {
+                    undelivered.push(
+                        delivery.undelivered(|offset| expired.contains(&offset), UndeliveredReason::Expired),
+                    );
+                    may_wait = true;
+                }
                 budget = budget.saturating_sub(bytes);
-                let is_sent = |offset| !removed.contains(&offset) && !deferred.contains(&offset);
+                let is_sent =
+                    |offset| [&removed, &expired, &deferred].iter().all(|set| !set.contains(&offset));
                 sent.push(delivery.undelivered(is_sent, UndeliveredReason::NotSent));
                 undelivered.push(
                     delivery.undelivered(|offset| removed.contains(&offset), UndeliveredReason::Removed),
@@ -214,12 +249,12 @@ pub(crate) async fn deliver(
                 let missing = delivery.records.iter().filter(|leased| leased.record.is_none());
                 let first = missing.map(|leased| leased.offset).min().unwrap_or_default();
                 undelivered.push(delivery.undelivered(|_| true, UndeliveredReason::NotDownloaded(first)));
-                needs_download = true;
+                may_wait = true;
             }
             Err(error) => undelivered.push(delivery.undelivered(|_| true, UndeliveredReason::Failed(error))),
         }
     }
-    if needs_download && records.is_empty() {
+    if may_wait && records.is_empty() {
         return QueueIoCompletion::Delivered(undelivered, Some(request));
     }
     if request.reply.send(Ok(records)).is_err() {

@@ -20,7 +20,7 @@ use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use wire::ids::{LeaderEpoch, Offset, TopicIdPartition};
 
-use super::log_reads::{RecordsReadFromLog, read_chunk};
+use super::log_reads::{MAX_READ_BYTES, RecordsReadFromLog, read_chunk};
 use crate::queues::record_selector::RecordSelector;
 
 /// Interval between two writes of the skipped offsets, and the timeout of each.
@@ -162,7 +162,7 @@ impl FilterScanner {
                 () = self.watch_added.notified() => continue,
             }
             // The queue tasks report and retry failed reads, and count the records that retention has removed.
-            let chunk = read_chunk(&self.replica, from, Duration::ZERO).await.ok();
+            let chunk = read_chunk(&self.replica, from, MAX_READ_BYTES, Duration::ZERO).await.ok();
             let chunk = chunk.filter(|chunk| chunk.next_offset > from && self.replica.log_start().0 <= from);
             for watch in watches {
                 match &chunk {

@@ -30,7 +30,7 @@ pub(crate) enum QueueIoCompletion {
     Downloaded(TopicIdPartition, u64, Result<(), ApiError>),
     AcksWritten(TopicIdPartition, u64, InFlightAckStateWrite, Result<(), ApiError>),
     /// A delivery finished. Lists the records that did not reach the worker, and returns the request if it
-    /// has to wait for a download.
+    /// has to wait for a download or got only expired records.
     Delivered(Vec<UndeliveredRecords>, Option<PendingReceive>),
     /// Dead letters were written, with the result for each record.
     DeadLettersWritten(TopicIdPartition, u64, Vec<(PendingDeadLetter, Result<(), ApiError>)>),
@@ -62,6 +62,8 @@ pub(crate) enum UndeliveredReason {
     NotDownloaded(u64),
     /// Retention removed the records.
     Removed,
+    /// The records turned out to be expired.
+    Expired,
     /// The leadership check or the read from the partition failed.
     Failed(ApiError),
 }

@@ -51,7 +51,7 @@ fn end_backoff(
         Some(dispatcher) if dispatcher.is_running(offset) => return JobOutcome::Running,
         Some(dispatcher) => dispatcher.end_backoff(offset, now_ms),
         None => {
-            let stored = partition.replica.with_ack_state(queue, |state| state.retries.get(&offset).copied());
+            let stored = partition.replica.with_ack_state(queue, |state| state.retries.get(offset));
             stored
                 .flatten()
                 .filter(|retry| retry.due_ms > now_ms)

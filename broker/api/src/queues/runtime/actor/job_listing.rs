@@ -41,7 +41,7 @@ impl QueueTask {
             let delivered: &mut dyn Iterator<Item = JobStatus> = match &partition.dispatcher {
                 Some(dispatcher) => &mut dispatcher.jobs_from(0),
                 None => {
-                    &mut stored.retries.iter().map(|(offset, retry)| JobStatus::from_retry(*offset, retry))
+                    &mut stored.retries.iter().map(|(offset, retry)| JobStatus::from_retry(offset, retry))
                 }
             };
             let (mut jobs, mut counts, mut not_waiting) = (Vec::new(), BTreeMap::new(), stored.done);

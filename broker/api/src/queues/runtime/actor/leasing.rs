@@ -100,7 +100,10 @@ impl QueueTask {
             let dispatcher = partition.dispatcher.as_mut()?;
             let (record, isolate_ms) = dispatcher.lease_suspect(status, lease_ms, now_ms)?;
             partition.replica.last_lease.fetch_max(dispatcher.last_lease(), Ordering::Relaxed);
-            Some((PendingLeasedDelivery::new(partition, self.queue.id, level, vec![record]), isolate_ms))
+            Some((
+                PendingLeasedDelivery::new(partition, &self.queue, (level, now_ms), vec![record]),
+                isolate_ms,
+            ))
         })
     }
 
@@ -201,7 +204,7 @@ impl QueueTask {
             }
             records += leased.len();
             total_bytes += leased.iter().map(|record| record.bytes).sum::<usize>();
-            deliveries.push(PendingLeasedDelivery::new(partition, self.queue.id, level, leased));
+            deliveries.push(PendingLeasedDelivery::new(partition, &self.queue, (level, now_ms), leased));
         }
         if let Some(permits) = &mut self.permits {
             permits.consume(records.div_ceil(batch));

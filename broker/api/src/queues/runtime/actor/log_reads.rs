@@ -3,17 +3,19 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use engine::partition::{Isolation, Replica};
+use bytes::Bytes;
+use engine::partition::{FetchResult, Isolation, Replica};
 use engine::queue::DispatcherInputRecord;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::Offset;
 use wire::record::{BatchHeader, OwnedRecord};
 
+use crate::queues::read_span::ReadSpanEstimator;
 use crate::queues::redelivery_headers::decode_for_queue;
 
 /// Maximum number of bytes per read from the log.
-const MAX_READ_BYTES: usize = 512 << 10;
+pub(crate) const MAX_READ_BYTES: usize = 512 << 10;
 /// A read stops decoding further batches once it has decompressed this many bytes.
 const MAX_DECOMPRESSED_READ_BYTES: usize = 16 << 20;
 
@@ -21,6 +23,8 @@ const MAX_DECOMPRESSED_READ_BYTES: usize = 16 << 20;
 pub(crate) struct RecordsReadFromLog {
     pub(crate) records: Vec<OwnedRecord>,
     pub(crate) next_offset: u64,
+    /// The size of all records in the decoded batches.
+    pub(crate) decoded_bytes: usize,
     /// True if the log had no further records at the time of the read.
     pub(crate) has_reached_end: bool,
 }
@@ -29,21 +33,31 @@ pub(crate) struct RecordsReadFromLog {
 pub(crate) async fn read_chunk(
     replica: &Replica,
     from: u64,
+    max_bytes: usize,
     remote_wait: Duration,
-) -> Result<RecordsReadFromLog, ApiError> {
-    read_selected_batches(replica, from, remote_wait, None).await
-}
-
-/// Like [`read_chunk`]. With ascending `wanted` offsets, it decodes only the batches that contain one of them.
-async fn read_selected_batches(
-    replica: &Replica,
-    from: u64,
-    remote_wait: Duration,
-    wanted: Option<&[u64]>,
 ) -> Result<RecordsReadFromLog, ApiError> {
     let from = from.max(replica.log_start().0);
-    let fetched =
-        replica.fetch_within(Offset(from), MAX_READ_BYTES, Isolation::Committed, remote_wait).await?;
+    let fetched = replica.fetch_within(Offset(from), max_bytes, Isolation::Committed, remote_wait).await?;
+    decode_batches(&fetched, from, None)
+}
+
+/// Copies a record out of the buffer that it was read into, so that it does not keep that buffer alive.
+pub(crate) fn detach(mut record: OwnedRecord) -> OwnedRecord {
+    let headers =
+        record.headers.iter_mut().map(|(_, value)| value).filter(|value| !wire::record::is_null(value));
+    for bytes in record.key.iter_mut().chain(&mut record.value).chain(headers) {
+        *bytes = Bytes::copy_from_slice(bytes);
+    }
+    record
+}
+
+/// Decodes the records from offset `from` on. With ascending `wanted` offsets, it decodes only the batches that contain
+/// one of them.
+fn decode_batches(
+    fetched: &FetchResult,
+    from: u64,
+    wanted: Option<&[u64]>,
+) -> Result<RecordsReadFromLog, ApiError> {
     let (mut records, mut decompressed, mut next_offset) = (Vec::new(), 0, from);
     for batch in &fetched.batches {
         if decompressed >= MAX_DECOMPRESSED_READ_BYTES {
@@ -64,7 +78,8 @@ async fn read_selected_batches(
         decompressed += decoded.iter().map(DispatcherInputRecord::size).sum::<usize>();
         records.extend(decoded.into_iter().filter(|record| record.offset.0 >= from));
     }
-    Ok(RecordsReadFromLog { records, next_offset, has_reached_end: next_offset >= fetched.readable_end.0 })
+    let has_reached_end = next_offset >= fetched.readable_end.0;
+    Ok(RecordsReadFromLog { records, next_offset, decoded_bytes: decompressed, has_reached_end })
 }
 
 /// Reads the records at the given ascending offsets, skipping those that no longer exist. Stops once it has
@@ -76,12 +91,17 @@ pub(crate) async fn read_offsets(
     max_bytes: usize,
     remote_wait: Duration,
 ) -> Result<(Vec<Arc<OwnedRecord>>, usize), ApiError> {
-    let (mut found, mut bytes, mut scanned) = (Vec::new(), 0, 0);
+    let (mut found, mut bytes, mut scanned, mut span) = (Vec::new(), 0, 0, ReadSpanEstimator::default());
     while let Some(first) = offsets.get(scanned).filter(|_| found.is_empty() || bytes < max_bytes) {
-        let chunk = match read_selected_batches(replica, *first, remote_wait, Some(offsets)).await {
-            Err(error) if scanned > 0 && error.code == ErrorCode::RemoteStorageUnavailable => break,
-            chunk => chunk?,
-        };
+        let from = replica.log_start().0.max(*first);
+        let read_bytes = span.read_bytes(&offsets[scanned..], MAX_READ_BYTES);
+        let fetched =
+            match replica.fetch_within(Offset(from), read_bytes, Isolation::Committed, remote_wait).await {
+                Err(error) if scanned > 0 && error.code == ErrorCode::RemoteStorageUnavailable => break,
+                fetched => fetched?,
+            };
+        span.record(&fetched.batches);
+        let chunk = decode_batches(&fetched, from, Some(offsets))?;
         // A chunk of only markers, aborted or compacted batches has no records, but later offsets may still exist.
         if chunk.next_offset <= *first {
             scanned = offsets.len();
@@ -92,10 +112,15 @@ pub(crate) async fn read_offsets(
         for record in
             chunk.records.into_iter().filter(|record| in_chunk.binary_search(&record.offset.0).is_ok())
         {
+            if bytes >= max_bytes && !found.is_empty() {
+                return Ok((found, offsets.partition_point(|offset| *offset < record.offset.0)));
+            }
             bytes += DispatcherInputRecord::size(&record);
-            found.push(Arc::new(record));
+            found.push(Arc::new(detach(record)));
         }
         scanned = end_index;
+        // Cached reads never wait, and each may decode a large batch.
+        tokio::task::consume_budget().await;
     }
     Ok((found, scanned))
 }

@@ -19,6 +19,7 @@ mod leasing;
 pub(crate) mod log_reads;
 pub(crate) mod partition_io;
 pub(crate) mod partition_leader_state;
+pub(crate) mod partition_memory;
 mod rate_limiting;
 mod rate_permits;
 pub(crate) mod settle;
@@ -32,6 +33,7 @@ use std::time::Duration;
 use engine::metadata::feature_level;
 use engine::queue::{QueueDefinition, QueueDispatcher, WorkerRegistry};
 use engine::raft::ClusterTimeSample;
+use engine::runtime::{MemoryReservation, MemoryUse};
 use futures::StreamExt as _;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
@@ -45,9 +47,7 @@ use crate::queues::runtime::actor::command::{
     ListDelayedCommand, PendingReceive, QueueCommand, QueueTaskHandle,
 };
 use crate::queues::runtime::actor::io_completion::InFlightOps;
-use crate::queues::runtime::actor::partition_leader_state::{
-    BrokerReadAheadBudget, PendingItemResult, QueuePartitionLeaderState,
-};
+use crate::queues::runtime::actor::partition_leader_state::{PendingItemResult, QueuePartitionLeaderState};
 
 /// Capacity of the command channel. When it is full, senders wait (backpressure).
 const COMMAND_CHANNEL_CAPACITY: usize = 1_024;
@@ -56,6 +56,8 @@ const COMMAND_CHANNEL_CAPACITY: usize = 1_024;
 const COMMAND_BATCH_SIZE: usize = 256;
 /// Interval between checks of whether a topic restore has completed.
 const RESTORE_POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Interval between checks of whether other queues have released memory.
+const MEMORY_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Cached read-ahead records are freed after this long without a request for records.
 const CACHE_IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -83,13 +85,14 @@ pub(crate) struct QueueTask {
     cancels: Vec<(TopicPartition, Vec<u64>, PendingItemResult)>,
     commands: mpsc::Receiver<QueueCommand>,
     ops: InFlightOps,
-    read_ahead: Arc<BrokerReadAheadBudget>,
     last_request: Instant,
     /// When a worker last began to wait, because no leader had records for it.
     last_wait: Option<Instant>,
     workers: WorkerRegistry,
+    workers_memory: MemoryReservation,
     /// Shared with the [`QueueTaskHandle`].
     stalled_since_ms: Arc<AtomicI64>,
+    memory_limited_since_ms: Arc<AtomicI64>,
     /// Number of dead letters that this task has written.
     dead_lettered: u64,
     /// Number of records that this task has discarded because the queue has no dead-letter topic.
@@ -102,14 +105,12 @@ pub(crate) struct QueueTask {
 
 impl QueueTask {
     /// Creates a task and the handle that sends commands to it.
-    pub(crate) fn new(
-        api: QueueLayer,
-        queue: Arc<QueueDefinition>,
-        read_ahead: Arc<BrokerReadAheadBudget>,
-    ) -> (Self, QueueTaskHandle) {
+    pub(crate) fn new(api: QueueLayer, queue: Arc<QueueDefinition>) -> (Self, QueueTaskHandle) {
         let (sender, commands) = mpsc::channel(COMMAND_CHANNEL_CAPACITY);
         let stalled_since_ms = Arc::new(AtomicI64::new(i64::MAX));
+        let memory_limited_since_ms = Arc::new(AtomicI64::new(i64::MAX));
         let mut task = Self {
+            workers_memory: api.registry.memory.budget.reservation(MemoryUse::QueueState),
             api,
             selector: Arc::new(RecordSelector::new(&queue)),
             permits: None,
@@ -124,11 +125,11 @@ impl QueueTask {
             cancels: Vec::new(),
             commands,
             ops: InFlightOps::new(),
-            read_ahead,
             last_request: Instant::now(),
             last_wait: None,
             workers: WorkerRegistry::default(),
             stalled_since_ms: stalled_since_ms.clone(),
+            memory_limited_since_ms: memory_limited_since_ms.clone(),
             dead_lettered: 0,
             discarded: 0,
             jitter: u64::from(queue.id.0.as_fields().0),
@@ -136,7 +137,7 @@ impl QueueTask {
             queue: queue.clone(),
         };
         task.update_settings(queue);
-        (task, QueueTaskHandle { sender, stalled_since_ms })
+        (task, QueueTaskHandle { sender, stalled_since_ms, memory_limited_since_ms })
     }
 
     /// Runs until `stop` is cancelled. Outstanding leases are then forgotten: their records are redelivered,
@@ -162,10 +163,20 @@ impl QueueTask {
             self.stalled_since_ms
                 .store(self.workers.stalled_since_ms().unwrap_or(i64::MAX), Ordering::Relaxed);
         }
-        self.partitions.values_mut().for_each(|partition| {
-            partition.dispatcher = None;
-            partition.update_budget(&self.read_ahead);
-        });
+    }
+
+    /// Charges the memory of the worker registry, and publishes whether the memory limit stops a partition.
+    fn update_memory_status(&mut self, is_paused: bool, now_ms: i64) {
+        self.workers_memory.resize(self.workers.memory_bytes());
+        self.workers.set_short_of_memory(self.workers_memory.budget().available(MemoryUse::QueueState) == 0);
+        let mut earliest_ms = i64::MAX;
+        for partition in self.partitions.values_mut() {
+            let since_ms = partition.memory_limited_since_ms.unwrap_or(now_ms).min(now_ms);
+            partition.memory_limited_since_ms = partition.is_memory_limited().then_some(since_ms);
+            earliest_ms =
+                partition.memory_limited_since_ms.map_or(earliest_ms, |_| earliest_ms.min(since_ms));
+        }
+        self.memory_limited_since_ms.store(if is_paused { i64::MAX } else { earliest_ms }, Ordering::Relaxed);
     }
 
     /// Gives each dispatcher the current lease limit, log start offset and position of the filter scanner.
@@ -229,12 +240,11 @@ impl QueueTask {
             }
         }
         if is_idle && self.last_request.elapsed() >= CACHE_IDLE_TIMEOUT {
-            self.partitions
-                .values_mut()
-                .filter_map(|partition| partition.dispatcher.as_mut())
-                .for_each(QueueDispatcher::clear_cache);
+            let may_rewind = self.serves_clients();
+            self.partitions.values_mut().for_each(|partition| partition.free_read_ahead(may_rewind));
         }
         self.start_operations(is_idle, now_ms);
+        self.update_memory_status(is_paused, now_ms);
     }
 
     /// Starts the reads and writes that each partition needs. An idle task has no request that waits for records.
@@ -248,7 +258,7 @@ impl QueueTask {
             !is_idle || self.queue.settings.push.is_some() && self.queue.settings.filter.is_some();
         let transfers_leases = self.serves_clients() && level >= feature_level::LEASE_TRANSFER;
         for partition in self.partitions.values_mut() {
-            partition.update_budget(&self.read_ahead);
+            partition.update_memory();
             if partition.backoff_until.is_some_and(|until| until > now) {
                 continue;
             }
@@ -322,7 +332,11 @@ impl QueueTask {
             .values()
             .filter_map(|partition| next_retry(partition.backoff_until, partition.dlq_backoff_until))
             .min();
-        let has_cache = self.partitions.values().any(|partition| partition.charged_bytes > 0);
+        let dispatchers = || self.partitions.values().filter_map(|partition| partition.dispatcher.as_ref());
+        let may_rewind = self.serves_clients();
+        let has_cache = dispatchers()
+            .any(|dispatcher| dispatcher.cached_bytes() > 0 || may_rewind && dispatcher.can_rewind());
+        let memory_poll = dispatchers().any(QueueDispatcher::is_full).then(|| now + MEMORY_POLL_INTERVAL);
         let cache_expiry =
             has_cache.then(|| (self.last_request + CACHE_IDLE_TIMEOUT).max(now + CACHE_IDLE_TIMEOUT / 5));
         let is_restoring = self.partitions.values().any(|partition| partition.replica.is_restoring());
@@ -332,7 +346,7 @@ impl QueueTask {
             .as_ref()
             .filter(|_| self.queue.settings.paused.is_none())
             .and_then(RatePermits::next_start);
-        [event, backoff, cache_expiry, restore_poll, permits].into_iter().flatten().min()
+        [event, backoff, cache_expiry, memory_poll, restore_poll, permits].into_iter().flatten().min()
     }
 }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use engine::partition::{Isolation, Replica, slow_download_error};
 use engine::queue::{
     AckChange, DispatcherInputRecord, OffsetRanges, PendingDeadLetter, QueueDefinition, QueueDispatcher,
-    QueueId, QueueStartPosition, key_hash,
+    QueueId, QueueMode, QueueStartPosition, key_hash,
 };
 use engine::raft::ClusterTimeSample;
 use futures::future::OptionFuture;
@@ -21,9 +21,9 @@ use wire::record::OwnedRecord;
 
 use crate::queues::record_selector::RecordSelector;
 use crate::queues::runtime::actor::io_completion::{InFlightAckStateWrite, InFlightOps, QueueIoCompletion};
-use crate::queues::runtime::actor::log_reads::{RecordsReadFromLog, read_chunk};
+use crate::queues::runtime::actor::log_reads::{RecordsReadFromLog, detach, read_chunk};
 use crate::queues::runtime::actor::partition_leader_state::{
-    BrokerReadAheadBudget, LoadedAckState, QueuePartitionLeaderState, not_leader_error,
+    LoadedAckState, QueuePartitionLeaderState, not_leader_error,
 };
 use crate::queues::runtime::delayed_record_delivery;
 use crate::queues::{QueueLayer, dead_letters};
@@ -93,16 +93,23 @@ async fn load_ack_state(
     }
 }
 
-/// Adds a chunk of records to the dispatcher. Records that the queue does not select are acknowledged.
+/// Adds a chunk of records to the dispatcher. Records that the queue does not select are acknowledged. Returns
+/// false if the dispatcher had no memory for all of them, so that the rest is read again.
 pub(crate) fn add_chunk(
     partition: &mut QueuePartitionLeaderState,
     chunk: RecordsReadFromLog,
     queue: &QueueDefinition,
     selector: &RecordSelector,
     now_ms: i64,
-    budget: &BrokerReadAheadBudget,
-) {
-    let Some(dispatcher) = &mut partition.dispatcher else { return };
+) -> bool {
+    partition.update_memory();
+    let Some(dispatcher) = &mut partition.dispatcher else { return false };
+    // A cached record keeps the buffer of its whole read alive, which is fine only if all are delivered together.
+    let must_detach = queue.settings.mode == QueueMode::KeyedQueue
+        || queue.settings.filter.is_some()
+        || partition.topic.as_ref() == delayed_record_delivery::SCHEDULE_TOPIC
+        || !dispatcher.can_cache(2 * chunk.decoded_bytes);
+    let mut is_first = true;
     for record in chunk.records {
         let offset = record.offset.0;
         if offset > dispatcher.next_offset() {
@@ -117,15 +124,23 @@ pub(crate) fn add_chunk(
             dispatcher.advance_to(offset + 1);
             continue;
         }
-        let has_expired_in_source = offset < queue.settings.origin.expired_end(partition.id);
-        let ttl_ms = queue.settings.ttl_ms.map(|ttl_ms| if has_expired_in_source { 0 } else { ttl_ms });
+        // Other queues may have taken the memory since the read began, but each read makes progress.
+        if !std::mem::take(&mut is_first) && !dispatcher.accepts_records() {
+            return false;
+        }
+        partition.memory_limited_since_ms = None;
+        let (bytes, due_ms) = (
+            DispatcherInputRecord::size(&record),
+            delayed_record_delivery::due_ms(&record, &partition.topic),
+        );
         let incoming = DispatcherInputRecord {
             offset,
             key: key_hash(record.key.as_deref()),
-            due_ms: delayed_record_delivery::due_ms(&record, &partition.topic),
-            expires_ms: expires_ms(&record, &partition.topic, &partition.replica, ttl_ms, now_ms),
-            bytes: DispatcherInputRecord::size(&record),
-            record: budget.has_capacity().then(|| Arc::new(record)),
+            due_ms,
+            expires_ms: expires_ms(&record, (&partition.topic, &partition.replica), queue, now_ms),
+            bytes,
+            record: (due_ms <= now_ms && dispatcher.can_cache(bytes))
+                .then(|| Arc::new(if must_detach { detach(record) } else { record })),
         };
         dispatcher.add_record(incoming, now_ms);
     }
@@ -134,6 +149,17 @@ pub(crate) fn add_chunk(
         skip_gap(dispatcher, &mut partition.outbox.acked, chunk.next_offset, now_ms);
     }
     dispatcher.advance_to(chunk.next_offset);
+    true
+}
+
+/// Passes over the records in backoff that an earlier dispatcher has left, and charges the dispatcher's memory. A delayed
+/// record is always read, because only its header can prove that it is due.
+pub(crate) fn skip_retries(partition: &mut QueuePartitionLeaderState) {
+    partition.update_memory();
+    if partition.topic.as_ref() != delayed_record_delivery::SCHEDULE_TOPIC {
+        partition.dispatcher.iter_mut().for_each(QueueDispatcher::skip_retries);
+        partition.update_memory();
+    }
 }
 
 /// Acknowledges the offsets before `end`, since the log has no records there. Offsets that still need a dead
@@ -157,13 +183,23 @@ fn skip_gap(dispatcher: &mut QueueDispatcher, acked: &mut OffsetRanges, end: u64
 /// The time at which a record expires: the earlier of its expiry header and the queue's TTL. A delayed record
 /// does not expire before it reaches its target topic. A dead letter's expiry header is ignored, because it
 /// applied to the original record.
-fn expires_ms(record: &OwnedRecord, topic: &str, replica: &Replica, ttl_ms: Option<u64>, now_ms: i64) -> i64 {
+pub(super) fn expires_ms(
+    record: &OwnedRecord,
+    (topic, replica): (&str, &Replica),
+    queue: &QueueDefinition,
+    now_ms: i64,
+) -> i64 {
     if topic == delayed_record_delivery::SCHEDULE_TOPIC {
         return i64::MAX;
     }
     let from_header = delayed_record_delivery::integer_header(record, EXPIRES_AT_HEADER)
         .filter(|_| !dead_letters::is_dead_letter(record));
-    let ttl = ttl_ms.and_then(|ttl| i64::try_from(ttl).ok());
+    let has_expired_in_source =
+        || record.offset.0 < queue.settings.origin.expired_end(replica.topic_partition());
+    let ttl = queue
+        .settings
+        .ttl_ms
+        .and_then(|ttl| if has_expired_in_source() { Some(0) } else { i64::try_from(ttl).ok() });
     let ttl = ttl.map(|ttl| {
         replica.append_time_ms(record.offset, record.timestamp_ms).min(now_ms).saturating_add(ttl)
     });
@@ -181,13 +217,15 @@ pub(crate) fn start_read(partition: &mut QueuePartitionLeaderState, ops: &InFlig
     let (id, generation, replica) = (partition.id, partition.generation, partition.replica.clone());
     if from < replica.last_stable_offset().0 {
         partition.in_flight.reading = true;
-        let backoff = remote_backoff(partition);
+        let (backoff, reservation) = (remote_backoff(partition), partition.memory.reserve_read());
+        let max_bytes = partition.memory.read_bytes;
         ops.push(Box::pin(async move {
             backoff.await;
+            let _reservation = reservation.await;
             QueueIoCompletion::Read(
                 id,
                 generation,
-                read_chunk(&replica, from, replica.remote_read_wait()).await,
+                read_chunk(&replica, from, max_bytes, replica.remote_read_wait()).await,
             )
         }));
     } else if !partition.in_flight.watching_log {
@@ -274,14 +312,11 @@ pub(crate) fn flush_outbox(
         return;
     }
     let mut outbox = std::mem::take(&mut partition.outbox);
-    // The next leader cannot tell that a due time came from a wrong clock, so an unconfirmed jump is not stored.
-    // If the jump was real, that leader retries early.
-    for retry in outbox.retries.values_mut() {
-        retry.due_ms = retry.due_ms.saturating_sub(time.unconfirmed_ms).max(0);
-    }
-    let changes: Vec<_> = outbox.changes().into_iter().map(|change| (queue, change)).collect();
     let has_overrides = !outbox.overrides.is_empty();
-    let written = InFlightAckStateWrite { acked: outbox.acked.iter().collect(), responses: outbox.responses };
+    let written = InFlightAckStateWrite {
+        acked: outbox.acked.iter().collect(),
+        responses: std::mem::take(&mut outbox.responses),
+    };
     if has_overrides {
         // The dispatcher is recreated from the ack state after the write. No response waits in the new outbox.
         let error = ApiError::new(
@@ -296,7 +331,13 @@ pub(crate) fn flush_outbox(
         if let Some(scanner) = scanner {
             scanner.wait_for_write().await;
         }
-        let result = replica.propose_ack_changes(&changes, Instant::now() + ACK_STATE_TIMEOUT).await;
+        let (mut entries, mut result) = (outbox.entries(time.unconfirmed_ms), Ok(()));
+        while result.is_ok()
+            && let Some(changes) = entries.next()
+        {
+            let changes: Vec<_> = changes.into_iter().map(|change| (queue, change)).collect();
+            result = replica.propose_ack_changes(&changes, Instant::now() + ACK_STATE_TIMEOUT).await;
+        }
         QueueIoCompletion::AcksWritten(id, generation, written, result)
     }));
 }

@@ -1,15 +1,16 @@
 //! The leader's state for one partition of a queue: its dispatcher and the changes waiting to be written to
 //! its ack state.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::ops::Range;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use engine::partition::Replica;
 use engine::queue::{
     AckChange, AckState, OffsetRanges, PendingDeadLetter, QueueDispatcher, QueueId, RecordRetryState,
+    RetryStates,
 };
 use mutant::Mutant;
 use tokio::sync::{OwnedRwLockReadGuard, oneshot};
@@ -20,6 +21,7 @@ use wire::error_code::ErrorCode;
 use wire::ids::{LeaderEpoch, TopicIdPartition, TopicPartition};
 
 use super::filter_scanner::{FilterScannerHandle, FilterWatch};
+use super::partition_memory::{PartitionMemory, QueueMemory};
 use crate::queues::lease_token::LeaseToken;
 use crate::queues::request_response_types::RequestedSettlement;
 
@@ -27,6 +29,8 @@ use crate::queues::request_response_types::RequestedSettlement;
 const LEADER_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long an error of remote storage is reported to workers. A retry ends within this time.
 const REMOTE_ERROR_LIFETIME: Duration = Duration::from_secs(3);
+/// Maximum number of retry states in one log entry, which then has about 2 MiB.
+const MAX_ENTRY_RETRIES: usize = 100_000;
 
 /// One partition of a queue that this broker leads.
 pub(crate) struct QueuePartitionLeaderState {
@@ -72,8 +76,9 @@ pub(crate) struct QueuePartitionLeaderState {
     pub(crate) deferred: Vec<(LeaseToken, RequestedSettlement, PendingItemResult)>,
     /// True once the queue's ack state is known to exist in this partition.
     pub(crate) has_ack_state: bool,
-    /// Bytes of cached records that are currently charged to the broker's read-ahead budget.
-    pub(crate) charged_bytes: usize,
+    pub(crate) memory: PartitionMemory,
+    /// Since when the memory limit has kept the dispatcher from reading, with nothing else to deliver.
+    pub(crate) memory_limited_since_ms: Option<i64>,
     /// Cancelled when this struct is dropped.
     pub(crate) dropped: CancellationToken,
 }
@@ -159,7 +164,7 @@ impl QueuePartitionLeaderState {
         offset: u64,
     ) -> Option<(u32, &'static str, Option<i64>)> {
         let status = self.dispatcher.as_ref().and_then(|dispatcher| dispatcher.record_status(offset));
-        let retry = |ack_state: &AckState| ack_state.retries.get(&offset).copied();
+        let retry = |ack_state: &AckState| ack_state.retries.get(offset);
         let stored = || self.replica.with_ack_state(queue, retry).flatten();
         status.or_else(|| {
             stored().map(|retry| (retry.attempts, "waiting for its next delivery", Some(retry.due_ms)))
@@ -214,7 +219,7 @@ pub(crate) struct PartitionOpsInFlight {
 #[derive(Default)]
 pub(crate) struct BufferedAckChanges {
     pub(crate) acked: OffsetRanges,
-    pub(crate) retries: BTreeMap<u64, RecordRetryState>,
+    pub(crate) retries: RetryStates,
     /// The changes of a seek, a mirror or a lease transfer, after which the dispatcher is recreated.
     pub(crate) overrides: Vec<AckChange>,
     /// Responses to complete once these changes are written.
@@ -226,21 +231,33 @@ impl BufferedAckChanges {
         self.acked.is_empty() && self.retries.is_empty() && self.overrides.is_empty()
     }
 
-    /// The buffered changes, ordered so that applying them has the same effect as their original order.
-    pub(crate) fn changes(&self) -> Vec<AckChange> {
-        let mut changes = Vec::with_capacity(2);
-        if !self.retries.is_empty() {
-            let records = self.retries.iter().map(|(offset, retry)| (*offset, *retry));
-            changes.push(match mutant::is_active(Mutant::ReleaseAsAck) {
-                true => AckChange::Done(records.map(|(offset, _)| (offset, offset + 1)).collect()),
-                false => AckChange::Retry(records.collect()),
-            });
-        }
-        if !self.acked.is_empty() {
-            changes.push(AckChange::Done(self.acked.iter().collect()));
-        }
-        changes.extend_from_slice(&self.overrides);
-        changes
+    /// The log entries for the buffered changes, ordered so that applying them has the same effect as their original
+    /// order. Only a clock correction buffers more retries than fit into one entry.
+    ///
+    /// The next leader cannot tell that a due time came from a wrong clock, so the `unconfirmed_ms` of a jump are not
+    /// stored. If the jump was real, that leader retries early.
+    pub(crate) fn entries(&self, unconfirmed_ms: i64) -> impl Iterator<Item = Vec<AckChange>> + Send + '_ {
+        let stored = move |(offset, retry): (u64, RecordRetryState)| {
+            (offset, RecordRetryState { due_ms: retry.due_ms.saturating_sub(unconfirmed_ms).max(0), ..retry })
+        };
+        let (mut retries, count) =
+            (self.retries.iter().map(stored), self.retries.len().div_ceil(MAX_ENTRY_RETRIES));
+        (1..=count.max(1)).map(move |number| {
+            let mut changes = Vec::with_capacity(2);
+            if count > 0 {
+                let records = retries.by_ref().take(MAX_ENTRY_RETRIES);
+                changes.push(match mutant::is_active(Mutant::ReleaseAsAck) {
+                    true => AckChange::Done(records.map(|(offset, _)| (offset, offset + 1)).collect()),
+                    false => AckChange::Retry(records.collect()),
+                });
+            }
+            if number >= count {
+                changes
+                    .extend((!self.acked.is_empty()).then(|| AckChange::Done(self.acked.iter().collect())));
+                changes.extend_from_slice(&self.overrides);
+            }
+            changes
+        })
     }
 
     /// Discards the buffered changes and fails all pending responses with `error`.
@@ -317,33 +334,13 @@ impl SharedLeadershipCheck {
     }
 }
 
-/// The memory budget for records that are read ahead, shared by all queues of a broker.
-#[derive(Debug)]
-pub(crate) struct BrokerReadAheadBudget {
-    used: AtomicUsize,
-    limit: usize,
-}
-
-impl BrokerReadAheadBudget {
-    pub(crate) fn new(limit: usize) -> Self {
-        Self { used: AtomicUsize::new(0), limit }
-    }
-
-    pub(crate) fn used_bytes(&self) -> usize {
-        self.used.load(Ordering::Relaxed)
-    }
-
-    pub(crate) fn has_capacity(&self) -> bool {
-        self.used_bytes() < self.limit
-    }
-}
-
 impl QueuePartitionLeaderState {
     pub(crate) fn new(
         id: TopicIdPartition,
         topic: Arc<str>,
         replica: Arc<Replica>,
         generations: Arc<AtomicU64>,
+        memory: Arc<QueueMemory>,
     ) -> Self {
         Self {
             id,
@@ -369,7 +366,8 @@ impl QueuePartitionLeaderState {
             delivery_token: Arc::default(),
             deferred: Vec::new(),
             has_ack_state: false,
-            charged_bytes: 0,
+            memory: PartitionMemory::new(memory),
+            memory_limited_since_ms: None,
             dropped: CancellationToken::new(),
         }
     }
@@ -397,11 +395,28 @@ impl QueuePartitionLeaderState {
         self.deferred.drain(..).for_each(|(_, _, response)| response.complete(Err(error.clone())));
     }
 
-    /// Updates the read-ahead budget with the dispatcher's current cache size.
-    pub(crate) fn update_budget(&mut self, budget: &BrokerReadAheadBudget) {
-        let cached = self.dispatcher.as_ref().map_or(0, QueueDispatcher::cached_bytes);
-        budget.used.fetch_add(cached, Ordering::Relaxed);
-        budget.used.fetch_sub(std::mem::replace(&mut self.charged_bytes, cached), Ordering::Relaxed);
+    /// Charges the dispatcher's memory to the broker's budget, and updates its allowance.
+    pub(crate) fn update_memory(&mut self) {
+        self.memory.update(self.dispatcher.as_mut());
+    }
+
+    /// True if records wait in the log because the dispatcher is at its memory limit, and none is ready.
+    pub(crate) fn is_memory_limited(&self) -> bool {
+        self.dispatcher.as_ref().is_some_and(|dispatcher| {
+            dispatcher.is_full()
+                && !dispatcher.is_ready()
+                && dispatcher.needs_record_before(self.replica.last_stable_offset().0)
+        })
+    }
+
+    /// Frees the read-ahead of a queue whose workers are gone. A subscription may read while it is idle, so it must
+    /// not rewind.
+    pub(crate) fn free_read_ahead(&mut self, may_rewind: bool) {
+        let Some(dispatcher) = &mut self.dispatcher else { return };
+        dispatcher.clear_cache();
+        if may_rewind && !self.in_flight.reading && self.filter_watch.is_none() {
+            dispatcher.rewind();
+        }
     }
 }
 

@@ -164,7 +164,7 @@ impl QueueLayer {
     }
 
     fn spawn_task(&self, queue: &Arc<QueueDefinition>, tasks: &TaskScope) -> QueueTaskEntry {
-        let (task, handle) = QueueTask::new(self.clone(), queue.clone(), self.registry.read_ahead.clone());
+        let (task, handle) = QueueTask::new(self.clone(), queue.clone());
         let stop = tasks.token().child_token();
         tasks.spawn("queue", task.run(stop.clone()));
         QueueTaskEntry { handle, queue: queue.clone(), led: Vec::new(), stop }
