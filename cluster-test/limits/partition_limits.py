@@ -71,7 +71,7 @@ def aborted_transactions(cluster: LimitCluster) -> Steps:
     assert_equal((len(expected), visible), (rounds * len(writers), [b"visible"]))
 
 
-# Limit: Records that a queue has delivered but that are not yet acknowledged, per partition
+# Limit: Leased records of a queue, per partition
 def unacknowledged_records(cluster: LimitCluster) -> Steps:
     topic, limit = cluster.create_topic("jobs"), cluster.scaled(100_000)
     cluster.create(

@@ -146,12 +146,13 @@ calls! {
         let request = queues::settle_dead_letters_request(request, String::new());
         pb::SettleDeadLettersResponse { letters: api.queues.settle_dead_letters(&context, request).await?.letters }
     }
-    resolve_dead_letters(pb::ResolveDeadLettersRequest { selection, queue, .. })
+    resolve_dead_letters(pb::ResolveDeadLettersRequest { selection, queue, limit, after, .. })
         -> pb::ResolveDeadLettersResponse within REDRIVE_TIMEOUT {
-        let request = queues::settle_dead_letters_request(selection.unwrap_or_default(), queue);
+        let mut request = queues::settle_dead_letters_request(selection.unwrap_or_default(), queue);
+        (request.query.limit, request.query.after) = (limit as usize, after);
         let settled = api.queues.settle_dead_letters(&context, request).await?;
         let mut response = pb::ResolveDeadLettersResponse::default();
-        (response.letters, response.warnings) = (settled.letters, settled.warnings);
+        (response.letters, response.warnings, response.next) = (settled.letters, settled.warnings, settled.next);
         response
     }
     list_scheduled(pb::ListScheduledRequest { topic, limit, after })

@@ -228,6 +228,7 @@ import { parseJsonExactly } from "./json-fields.js";
  * @property {number | null} leased_records
  * @property {number | null} waiting_records number of records that are awaiting a retry
  * @property {number | null} suspect_records number of records that may have crashed a worker
+ * @property {number | null} memory_limited_records number of records that the memory limit keeps from being tried
  * @property {number} dead_letters
  * @property {QueueSettings} settings
  * @property {Endpoint | null} endpoint

@@ -1,10 +1,10 @@
 // The dialogs that redrive or drop dead letters. Both show the result of a dry run before the user confirms.
 
-import { apiRequest, apiUrl } from "./api.js";
+import { apiUrl } from "./api.js";
 import { commandBlock, errorBox, openDialog, showToast, statusBadge, toSentence } from "./components.js";
 import { h, setChildren } from "./dom.js";
 import { pluralize } from "./format.js";
-import { planRedrive } from "./redrive-plan.js";
+import { planRedrive, settleDeadLetters } from "./redrive-plan.js";
 import { cliCommand, curlCommand } from "./shell-commands.js";
 
 /** @typedef {import("./redrive-plan.js").Selection} Selection */
@@ -17,10 +17,9 @@ import { cliCommand, curlCommand } from "./shell-commands.js";
  * @param {() => void} refresh
  */
 export function openDropDialog(topic, body, refresh) {
-  const url = apiUrl(["dlq", topic, "drop"]);
   const preview = h("p", { class: "impact warn", "aria-live": "polite" });
-  apiRequest("POST", url, { body: { ...body, dry_run: true } }).then(
-    ({ dead_letters: count }) => setChildren(preview, `This permanently drops ${pluralize(count, "dead letter")}.`),
+  settleDeadLetters(topic, "drop", { ...body, dry_run: true }).then(
+    ({ count }) => setChildren(preview, `This permanently drops ${pluralize(count, "dead letter")}.`),
     (error) => setChildren(preview, errorBox(error)),
   );
   openDialog({
@@ -30,7 +29,7 @@ export function openDropDialog(topic, body, refresh) {
     content: preview,
     commands: () => equivalentCommands("drop", topic, [body]),
     onSubmit: async () => {
-      const { dead_letters: count } = await apiRequest("POST", url, { body });
+      const { count } = await settleDeadLetters(topic, "drop", body);
       showToast(`${pluralize(count, "dead letter")} dropped.`);
       refresh();
     },
@@ -85,7 +84,7 @@ async function sendRedriveRequests(topic, pending) {
   let count = 0;
   for (const request of pending) {
     try {
-      count += (await apiRequest("POST", apiUrl(["dlq", topic, "redrive"]), { body: request.body })).dead_letters;
+      count += (await settleDeadLetters(topic, "redrive", request.body)).count;
       pending.delete(request);
     } catch (error) {
       errors.push(error);

@@ -200,6 +200,7 @@ export function describeBacklog({
   leased_records: inFlight,
   waiting_records: awaitingRetry,
   suspect_records: suspects,
+  memory_limited_records: memoryLimited,
 }) {
   if (backlog === null) return "The backlog is unknown because a partition leader did not respond.";
   if (backlog === 0) return "No backlog.";
@@ -207,6 +208,7 @@ export function describeBacklog({
     inFlight && `${formatNumber(inFlight)} in flight`,
     awaitingRetry && `${formatNumber(awaitingRetry)} awaiting retry`,
     suspects && pluralize(suspects, "crash suspect"),
+    memoryLimited && `${formatNumber(memoryLimited)} not tried because of the memory limit`,
   ].filter(Boolean);
   const breakdown = counts.length > 0 ? ` (${counts.join(", ")})` : "";
   return `Backlog: ${pluralize(backlog, "record")}${breakdown}. Lag time: ${formatDuration(lagMs)}.`;

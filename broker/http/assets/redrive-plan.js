@@ -15,6 +15,30 @@ import { ApiError, apiGet, apiRequest, apiUrl } from "./api.js";
 const MAX_DEAD_LETTERS = 10_000;
 /** The queue was deleted or cannot receive the records, the user may not alter it, or an upgrade is not finalized. */
 const REJECTION_STATUSES = [400, 403, 404, 409, 501];
+/** The most dead letters that one request of a redrive or drop handles. */
+const DEAD_LETTERS_PER_REQUEST = 100_000;
+
+/**
+ * Redrives or drops a selection, in as many requests as it needs.
+ * @param {string} topic the dead-letter topic
+ * @param {"redrive" | "drop"} action
+ * @param {Selection & { dry_run?: boolean }} selection
+ * @param {AbortSignal} [signal]
+ * @returns {Promise<{ count: number, warnings: string[] }>}
+ */
+export async function settleDeadLetters(topic, action, selection, signal) {
+  const warnings = new Set();
+  let count = 0;
+  let after = "";
+  do {
+    const body = { ...selection, limit: DEAD_LETTERS_PER_REQUEST, after };
+    const page = await apiRequest("POST", apiUrl(["dlq", topic, action]), { body, signal });
+    for (const warning of page.warnings ?? []) warnings.add(warning);
+    count += page.dead_letters;
+    after = page.next;
+  } while (after);
+  return { count, warnings: [...warnings] };
+}
 
 /**
  * @param {string} topic the dead-letter topic
@@ -26,12 +50,7 @@ export async function planRedrive(topic, selection, signal) {
   const plan = { targeted: [], toAllReaders: [], problems: [] };
   const addIfAccepted = async (/** @type {RedriveRequest[]} */ requests, /** @type {Selection} */ body) => {
     try {
-      const options = { body: { ...body, dry_run: true }, signal };
-      const { dead_letters: count, warnings = [] } = await apiRequest(
-        "POST",
-        apiUrl(["dlq", topic, "redrive"]),
-        options,
-      );
+      const { count, warnings } = await settleDeadLetters(topic, "redrive", { ...body, dry_run: true }, signal);
       if (count > 0) requests.push({ body, count, warnings });
       return true;
     } catch (error) {

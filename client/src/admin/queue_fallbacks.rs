@@ -11,6 +11,8 @@ use crate::any_broker_rpc::call_any_broker;
 use crate::error::ClientError;
 
 const SELECTION_BY_QUEUE: &str = "selecting dead letters by queue";
+/// The most dead letters that one request of a redrive or drop handles.
+const DEAD_LETTERS_PER_REQUEST: u32 = 100_000;
 
 impl QueueAdmin {
     /// Creates a queue from a [`NewQueue`](crate::NewQueue) with any options, or creates or updates one from the raw
@@ -70,10 +72,34 @@ impl QueueAdmin {
     /// Like [`settle_dead_letters`](Self::settle_dead_letters), but can redrive to one queue, and returns warnings
     /// that name the other readers of the redriven records.
     ///
+    /// Without a `limit`, it sends as many requests as the selection needs. With one, the caller continues from `next`.
+    ///
     /// # Errors
     /// Same as [`settle_dead_letters`](Self::settle_dead_letters). The code is `UnsupportedVersion` or
-    /// `NotSupported` if the request names a queue and the cluster needs an upgrade.
+    /// `NotSupported` if the request names a queue and the cluster needs an upgrade. Dead letters that were handled
+    /// before an error stay handled, so the call can be repeated.
     pub async fn resolve_dead_letters(
+        &self,
+        mut request: pb::ResolveDeadLettersRequest,
+    ) -> Result<pb::ResolveDeadLettersResponse, ClientError> {
+        if request.limit > 0 {
+            return self.resolve_page(request).await;
+        }
+        request.limit = DEAD_LETTERS_PER_REQUEST;
+        let mut total = pb::ResolveDeadLettersResponse::default();
+        loop {
+            let mut page = self.resolve_page(request.clone()).await?;
+            page.warnings.retain(|warning| !total.warnings.contains(warning));
+            total.warnings.append(&mut page.warnings);
+            total.letters += page.letters;
+            if page.next.is_empty() {
+                return Ok(total);
+            }
+            request.after = page.next;
+        }
+    }
+
+    async fn resolve_page(
         &self,
         request: pb::ResolveDeadLettersRequest,
     ) -> Result<pb::ResolveDeadLettersResponse, ClientError> {

@@ -57,7 +57,8 @@ calls! {
     settle(SettleRequest) -> SettleResponse, IfDefinite;
     /// Lists dead letters. If the request names no topic, lists the topics that have dead letters.
     list_dead_letters(ListDeadLettersRequest) -> ListDeadLettersResponse, Always;
-    /// Redrives dead letters to their original topics, or discards them.
+    /// Redrives dead letters to their original topics, or discards them, in one request. For any number of them, use
+    /// [`resolve_dead_letters`](Self::resolve_dead_letters).
     settle_dead_letters(SettleDeadLettersRequest) -> SettleDeadLettersResponse, IfDefinite, |_| REDRIVE_TIMEOUT;
     /// Lists the delayed records that have not been delivered yet.
     list_scheduled(ListScheduledRequest) -> ListScheduledResponse, Always;

@@ -386,6 +386,8 @@ facts! {
         blocking: Option<BlockingQueueRecord>,
         /// Number of crash suspects that wait for a worker to run them alone.
         suspects: u64,
+        /// Number of records that were never tried and are not read, because a leader is at its memory limit.
+        memory_limited: u64,
         /// True if workers ask for records, and no partition has any to deliver.
         has_idle_workers: bool,
         /// The crash suspect that has been delivered more often than any other.

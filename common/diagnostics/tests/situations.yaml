@@ -393,6 +393,8 @@
   says: ['t/0@4 may be crashing', no worker is receiving, queue cancel q]
   facts: { queues: { q: { open: 101, suspects: 1, oldest_ms: 90000, top_suspect: { partition: t/0, offset: 4, attempts: 8 } } } }
 
+- { explain: queue q, expect: queue-memory-full, facts: { queues: { q: { open: 900, waiting: 800, memory_limited: 100, has_idle_workers: true, oldest_ms: 90000 } } } }
+- { explain: queue q, expect: slow-handler, facts: { queues: { q: { open: 900, leased: 8, memory_limited: 100, oldest_ms: 90000 } } } }
 - { explain: cluster, expect: suspects-waiting, facts: { conditions: [{ kind: suspects-waiting, level: degraded, scope: warning, topic: t, message: m }] } }
 
 - explain: broker 2

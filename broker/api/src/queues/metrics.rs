@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 
 use diagnostics::{Code, HealthCondition};
 use engine::metadata::image::MetadataImage;
+use engine::runtime::MemoryUse;
 use wire::ids::{GroupId, Offset, TopicPartition};
 use wire::topic_name::INTERNAL_PREFIX;
 
@@ -18,8 +19,34 @@ use crate::queues::{LeaderQueueReport, QueueLayer, QueueReportOptions};
 const SERIES_MAX: usize = 1_000;
 /// Longer than an ordinary isolation and the worker's rest after it.
 const MAX_SUSPECT_STALL_MS: i64 = 300_000;
+/// A busy queue at its memory limit reads again as soon as some of its jobs have finished.
+const MAX_MEMORY_STALL_MS: i64 = 5_000;
 
 impl QueueLayer {
+    /// Reports the first queue or schedule that the memory limit has stopped. It names only the topic, because
+    /// conditions are redacted by topic.
+    pub(crate) fn memory_condition(&self) -> Option<HealthCondition> {
+        let cutoff_ms = self.access.now_ms() - MAX_MEMORY_STALL_MS;
+        let tasks = self.registry.queue_tasks();
+        let stalled = tasks
+            .values()
+            .find(|task| task.handle.memory_limited_since_ms.load(Ordering::Relaxed) < cutoff_ms)?;
+        let (_, topic, _) = stalled.led.first()?;
+        let effect = match stalled.queue.id {
+            delayed_record_delivery::SCHEDULE_QUEUE_ID => {
+                "the schedule holds only some of its delayed records, so others are not listed and may be late"
+            }
+            _ => "a queue has stopped reading a partition, so its newer jobs are not tried",
+        };
+        let (budget, mib) = (&self.registry.memory.budget, |bytes: usize| bytes.div_ceil(1 << 20));
+        let message = format!(
+            "{effect}: it has used up its part of the broker's memory for queues ({} of {} MiB in use)",
+            mib(budget.used(MemoryUse::QueueState)),
+            mib(budget.limit(MemoryUse::QueueState)),
+        );
+        Some(HealthCondition::warning(Code::QueueMemoryFull, message).with_topic(topic, None))
+    }
+
     /// Reports the first queue whose crash suspects no worker runs. It names only the topic, because conditions are
     /// redacted by topic.
     pub(crate) fn suspect_condition(&self) -> Option<HealthCondition> {

@@ -207,6 +207,8 @@ pub struct QueuePartitionStatus {
     pub blocking: Option<engine::queue::BlockingRecord>,
     /// Number of crash suspects that wait for a worker to run them alone.
     pub suspects: u64,
+    /// Number of records that were never tried and are not read, because the leader is at its memory limit.
+    pub memory_limited: u64,
     /// True if workers ask for records, and the partition has none to deliver.
     pub has_idle_workers: bool,
     /// True if the queue's rate limit has recently held back records that a worker asked for.

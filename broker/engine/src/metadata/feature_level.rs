@@ -215,6 +215,8 @@ features! {
 
     /// A replica rewrites its first segment from the log start on, and erased WAL files get a stamp.
     RECORD_ERASURE = 17, "records that are deleted from the middle of a segment free their space, and are erased";
+    /// Older brokers ignore the cursor of a redrive.
+    PAGED_REDRIVES = 17, "any number of dead letters can be redriven or dropped at once";
     FOLLOWER_PACING = crate::raft::FOLLOWER_PACING_LEVEL, "the heaviest writers wait for a follower whose volume is at its limit";
     PRIORITY_OF_FOLLOW_UP_COPIES = 17, "a leader serves the end of a catch-up before its background work";
 }

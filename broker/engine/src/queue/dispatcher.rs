@@ -23,6 +23,7 @@ mod settlement;
 mod shared_texts;
 mod suspect_state;
 mod unacked_record;
+mod unloaded_records;
 
 use crate::group::skips_to_initial_offset;
 use std::collections::{BTreeMap, BTreeSet};
@@ -37,6 +38,7 @@ use self::delayed_records::{BACKOFF_COLUMNS, DueTimeIndex};
 use self::shared_texts::SharedTexts;
 use self::suspect_state::CrashSuspects;
 use self::unacked_record::{BlockedRecordAckState, LeaseHolder, RecordDeliveryState, UnackedRecord};
+use self::unloaded_records::UnloadedRecords;
 use super::ack_change::{RecordRetryState, TransferredLease};
 use super::ack_state::AckState;
 use super::dispatcher_types::{
@@ -81,6 +83,7 @@ pub struct QueueDispatcher {
     delayed: DueTimeIndex,
     /// True once `delayed` has had a record that is neither in `pending` nor in `backoff`.
     has_delayed_records: bool,
+    unloaded: Option<UnloadedRecords>,
     /// The packed records, by offset.
     backoff: PackedTable<BACKOFF_COLUMNS, 1>,
     /// The offsets of the packed records of a keyed queue, by key.
@@ -137,6 +140,7 @@ impl QueueDispatcher {
             suspects: CrashSuspects::default(),
             delayed: DueTimeIndex::default(),
             has_delayed_records: false,
+            unloaded: None,
             backoff: PackedTable::default(),
             backoff_keys: PackedTable::default(),
             due_credits: 0,
@@ -228,9 +232,7 @@ impl QueueDispatcher {
         let key = key.filter(|_| self.policy.keyed && !mutant::is_active(Mutant::KeyOrderIgnored));
         let is_undelivered = retry.attempts == 0 && held.is_none();
         if due_ms > now_ms && is_undelivered && key.is_none() && expires_ms == i64::MAX && !is_acked {
-            self.delayed.insert((due_ms, offset));
-            self.has_delayed_records = true;
-            return;
+            return self.add_delayed((due_ms, offset));
         }
         self.cached_bytes += record.as_ref().map_or(0, |_| bytes);
         let early_ack =

@@ -125,6 +125,11 @@ struct DeadLetterSelection {
     until: Option<String>,
     /// Count the matching dead letters without changing anything.
     dry_run: Option<bool>,
+    /// End the request after this many dead letters or after a few seconds, and return `next` if more may remain.
+    /// Without this field, the whole selection must finish within the timeout of one request.
+    limit: Option<u32>,
+    /// Continue the request that returned this `next`. The selection must be the same.
+    after: Option<String>,
 }
 
 document! {
@@ -138,6 +143,9 @@ document! {
         /// Warnings that name the other readers that get the redriven records.
         #[serde(skip_serializing_if = "Vec::is_empty")]
         warnings: Vec<String> = response.warnings,
+        /// The `after` value of the request that continues this one. Absent if the selection is done.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        next: Option<String> = Some(response.next).filter(|next| !next.is_empty()),
     }
 }
 
@@ -162,9 +170,10 @@ async fn list_dead_letters(req: RestRequest) -> Result<JsonResponse<DeadLetterPa
         from: text("from"),
         until: text("until"),
         dry_run: None,
+        limit: req.query.count("limit").and_then(|limit| u32::try_from(limit).ok()),
+        after: text("after"),
     };
-    let (limit, after) = (req.query.count("limit").unwrap_or(0), text("after").unwrap_or_default());
-    let query = DeadLetterQuery { limit, after, ..build_query(&req, selection)? };
+    let query = build_query(&req, selection)?;
     let result = req.api.queues.dead_letters(&req.context, query).await?;
     let next = Some(result.next).filter(|next| !next.is_empty());
     let parts = result
@@ -216,7 +225,8 @@ fn build_query(req: &RestRequest, selection: DeadLetterSelection) -> Result<Dead
         from_ms: time(selection.from)?.unwrap_or(0),
         // In the query, 0 means unbounded.
         until_ms: time(selection.until)?.map_or(0, |ms| ms.max(1)),
-        ..DeadLetterQuery::default()
+        limit: selection.limit.unwrap_or(0) as usize,
+        after: selection.after.unwrap_or_default(),
     })
 }
 

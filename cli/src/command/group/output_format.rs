@@ -46,6 +46,7 @@ kind! {
     leased_records: "number", "queue: records in flight (leased to workers)";
     waiting_records: "number", "queue: failed or released records awaiting redelivery";
     suspect_records: "number", "queue: crash suspects that wait for a worker to run them alone";
+    memory_limited_records: "number", "queue: records that a broker's memory limit keeps from being tried";
     dead_letters: "number or null", "queue: dead letters that have not been redriven or dropped";
     settings: "object",
         "queue: start, lease_ms, max_attempts, backoff_initial_ms, backoff_max_ms, ttl_ms, \

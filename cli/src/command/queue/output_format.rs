@@ -203,6 +203,13 @@ pub(crate) fn format_queue(queue: &pb::QueueDescription, extended: &ExtendedQueu
     if extended.suspects > 0 {
         let _ = write!(output, ", {}", pluralize(extended.suspects, "crash suspect"));
     }
+    if extended.memory_limited > 0 {
+        let records = pluralize(extended.memory_limited, "record");
+        let _ = write!(
+            output,
+            "\n{records} never tried: reading has stopped at a broker's memory limit for queues"
+        );
+    }
     write_settings(&mut output, &settings, extended);
     if let Some(push) = &settings.push {
         write_endpoint(&mut output, push, queue.endpoint.as_ref(), !queue.paused.is_empty());
@@ -423,8 +430,12 @@ pub(crate) mod tests {
     #[test]
     fn describe_shows_the_rate_the_log_topic_and_suspects() {
         assert!(describe(&sample_queue()).contains("  rate limit: 50/s\n"));
-        let extended =
-            ExtendedQueueProperties { rate: Some("9/m".into()), log_topic: Some("log".into()), suspects: 10 };
+        let extended = ExtendedQueueProperties {
+            rate: Some("9/m".into()),
+            log_topic: Some("log".into()),
+            suspects: 10,
+            memory_limited: 0,
+        };
         let text = format_queue(&sample_queue(), &extended);
         assert!(text.contains(", 10 crash suspects\n") && text.contains("9/m\n  log topic: log\n"), "{text}");
     }

@@ -24,6 +24,7 @@ kind! {
     leased_records: "number", "records in flight";
     waiting_records: "number", "failed records awaiting retry";
     suspect_records: "number", "crash suspects that wait for a worker to run them alone";
+    memory_limited_records: "number", "records that a broker's memory limit keeps from being tried";
     dead_letters: "number or null",
         "dead letters that have not been redriven or dropped; null if a leader did not respond";
     settings: "object",

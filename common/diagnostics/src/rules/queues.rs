@@ -57,10 +57,16 @@ pub(super) fn diagnose(facts: &Facts, name: &str, lag_threshold_ms: u64) -> Rule
     };
     let blocking = queue.blocking.as_ref().filter(|_| is_lagging).filter(is_significant);
     findings.causes.extend(blocking.map(|record| blocking_key(name, record)));
+    // A keyed queue whose workers are busy is at its limit whenever it has a long backlog.
+    let is_memory_limited =
+        queue.memory_limited > 0 && (queue.leased == 0 || is_lagging && queue.has_idle_workers);
+    findings.causes.extend(is_memory_limited.then(|| memory_limit(name, queue)));
     let mut findings = findings.merge(rate_findings(name, queue, is_lagging));
     match &queue.endpoint {
         Some(endpoint) => findings = findings.merge(endpoint_findings(name, queue, endpoint)),
-        None if blocking.is_some() || (retries_rejected && queue.waiting >= queue.open) => {}
+        None if blocking.is_some()
+            || is_memory_limited
+            || (retries_rejected && queue.waiting >= queue.open) => {}
         None if is_lagging => findings.causes.extend(worker_cause(facts, name, queue, has_expired_leases)),
         None => {}
     }
@@ -116,6 +122,17 @@ fn rate_findings(name: &str, queue: &Queue, is_lagging: bool) -> RuleFindings {
         findings.causes.push(Cause::new(Code::RateLimited, text).with_next_command(next));
     }
     findings
+}
+
+fn memory_limit(name: &str, queue: &Queue) -> Cause {
+    let counts = format_counts(&[(queue.leased, "in flight"), (queue.waiting, "waiting for a retry")]);
+    let text = format!(
+        "{name} has stopped reading at the broker's memory limit for queues, with {} never tried{counts}",
+        pluralize(queue.memory_limited, "record")
+    );
+    Cause::new(Code::QueueMemoryFull, text)
+        .effects(vec!["reading resumes when jobs finish or are cancelled, or with more memory".to_owned()])
+        .with_next_command(format!("altair-cli queue jobs {}", shell_quote(name)))
 }
 
 fn missing_log_topic(name: &str) -> Cause {

@@ -98,7 +98,8 @@ impl QueueLayer {
                 }
                 let limit = if query.limit == 0 { DEFAULT_LIMIT } else { query.limit.min(MAX_LIMIT) };
                 let from = parse_cursor(&query.after)?;
-                let (letters, next) = self.pending_letters(&query, (&[], from, limit), deadline).await?;
+                let (letters, next) =
+                    self.pending_letters(&query, (&[], from, limit), None, deadline).await?;
                 let next =
                     next.map(|(partition, offset)| format!("{partition}@{offset}")).unwrap_or_default();
                 Ok(DeadLetterListing { topics: Vec::new(), letters, next })
@@ -128,7 +129,7 @@ impl QueueLayer {
         let query = DeadLetterQuery { topic: topic.name.clone(), ..DeadLetterQuery::default() };
         let from = (PartitionIndex(0), 0);
         let until = deadline.min(Instant::now() + COUNT_SCAN_TIMEOUT);
-        let scan = self.pending_letters(&query, (&[], from, MAX_LIMIT), until);
+        let scan = self.pending_letters(&query, (&[], from, MAX_LIMIT), None, until);
         let (letters, next) = timeout_at(until, scan).await.ok()?.ok()?;
         let count = letters.iter().filter(|letter| letter.queue == queue.name.0).count();
         next.is_none().then_some(count as u64)
@@ -154,11 +155,13 @@ impl QueueLayer {
         topics
     }
 
-    /// Reads pending dead letters from a cursor. Also returns the cursor of the next page, if there is one.
+    /// Reads pending dead letters from a cursor. Also returns the cursor of the next page, if there is one. From
+    /// `pause_at` on, it returns after the next read, even without a match.
     pub(super) async fn pending_letters(
         &self,
         query: &DeadLetterQuery,
         (ids, from, limit): (&[String], DeadLetterCursor, usize),
+        pause_at: Option<Instant>,
         deadline: Instant,
     ) -> Result<(Vec<DeadLetter>, Option<DeadLetterCursor>), ApiError> {
         let image = self.access.deps().metadata.image();
@@ -208,6 +211,9 @@ impl QueueLayer {
                     break;
                 }
                 next = next_offset;
+                if pause_at.is_some_and(|at| at <= Instant::now()) {
+                    return Ok((letters, Some((partition, next))));
+                }
             }
         }
         Ok((letters, None))
@@ -232,7 +238,7 @@ fn topic_if_set(topic: &str) -> Vec<&str> {
 }
 
 /// Parses a pagination cursor.
-fn parse_cursor(after: &str) -> Result<DeadLetterCursor, ApiError> {
+pub(super) fn parse_cursor(after: &str) -> Result<DeadLetterCursor, ApiError> {
     if after.is_empty() {
         return Ok((PartitionIndex(0), 0));
     }

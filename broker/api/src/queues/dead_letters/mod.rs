@@ -5,6 +5,7 @@ mod letter;
 mod listing;
 mod lookup;
 mod redrive;
+mod redrive_cursor;
 mod writer;
 
 pub(super) use internal_queue::{dlq_queue, dlq_queue_by_name, dlq_queues, queue_id};

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use engine::metadata::feature_level;
 use engine::queue::{QueueDefinition, QueueMode};
@@ -9,12 +10,13 @@ use futures::future::{BoxFuture, join_all};
 use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
-use wire::ids::{PartitionIndex, TopicPartition};
+use wire::ids::TopicPartition;
 use wire::record::OwnedRecord;
 
 use super::internal_queue::dlq_queue;
 use super::letter::{DeadLetter, OMITTED_HEADER, lacks_value, original_headers};
-use super::listing::{DeadLetterQuery, MAX_LIMIT};
+use super::listing::{DeadLetterCursor, DeadLetterQuery, MAX_LIMIT};
+use super::redrive_cursor::RedriveCursor;
 use crate::queues::QueueLayer;
 use crate::queues::redelivery::RedeliveryTarget;
 use crate::queues::redelivery_headers::{RecordIdentity, parse_position};
@@ -27,12 +29,14 @@ use crate::{Operation, RequestContext, UnencodedRecord};
 const REDRIVE_CONCURRENCY: usize = 256;
 /// Redrive concurrency when the original records must be read.
 const LARGE_REDRIVE_CONCURRENCY: usize = 4;
+/// A request with a limit starts no more work after this time, or after half of its timeout.
+const PAGE_DURATION: Duration = Duration::from_secs(10);
 
 /// A request to redrive dead letters to their original topics, or to drop them.
 #[derive(Debug, Clone, Default)]
 pub struct RedriveOrDropRequest {
-    /// Selects the dead letters. Its `limit` and `after` are ignored. If it names a queue, no other queue
-    /// receives the redriven records.
+    /// Selects the dead letters. With a `limit`, the request may end early and return `next`. If it names a queue, no
+    /// other queue receives the redriven records.
     pub query: DeadLetterQuery,
     /// Restricts the selection to these ids. `None` selects all that match the query.
     pub ids: Option<Vec<String>>,
@@ -49,6 +53,8 @@ pub struct RedriveOrDropResponse {
     pub letters: u64,
     /// Name the other readers that get the redriven records.
     pub warnings: Vec<String>,
+    /// The `after` of the request that continues this one, or empty if the selection is done.
+    pub next: String,
 }
 
 /// What happens to the selected dead letters.
@@ -110,19 +116,27 @@ impl QueueLayer {
         mut request: RedriveOrDropRequest,
     ) -> Result<RedriveOrDropResponse, ApiError> {
         let deadline = context.deadline;
-        if request.query.until_ms == 0 {
-            // Exclude records that are dead-lettered again during this request; they are new dead letters.
-            request.query.until_ms = self.access.now_ms().saturating_add(1);
-        }
+        let until_ms = Some(request.query.until_ms).filter(|until_ms| *until_ms != 0);
+        let mut cursor = RedriveCursor::parse(
+            &request.query.after,
+            until_ms.unwrap_or(self.access.now_ms().saturating_add(1)),
+        )?;
+        request.query.until_ms = cursor.until_ms;
+        let is_paged = request.query.limit > 0
+            && self.access.deps().metadata.image().feature_level >= feature_level::PAGED_REDRIVES;
+        let mut remaining = if is_paged { request.query.limit } else { usize::MAX };
+        let pause_at = is_paged.then(|| Instant::now() + PAGE_DURATION.min((deadline - Instant::now()) / 2));
+        let must_pause = || pause_at.is_some_and(|at| at <= Instant::now());
         let queue =
             dlq_queue(self.routing.topic(&self.access.deps().metadata.image(), &request.query.topic)?);
         let action = self.requested_action(&context, &request).await?;
         let (mut response, mut not_redriven) = (RedriveOrDropResponse::default(), None);
         let mut queues_by_topic = BTreeMap::<String, BTreeSet<String>>::new();
-        let mut cursor = (!request.ids.as_ref().is_some_and(Vec::is_empty)).then_some((PartitionIndex(0), 0));
-        while let Some(from) = cursor {
-            let page = (request.ids.as_deref().unwrap_or_default(), from, MAX_LIMIT);
-            let (letters, next) = self.pending_letters(&request.query, page, deadline).await?;
+        let ids = request.ids.as_deref().unwrap_or_default();
+        let mut is_done = request.ids.as_ref().is_some_and(Vec::is_empty);
+        while !is_done && response.next.is_empty() {
+            let page = (ids, cursor.position, remaining.min(MAX_LIMIT));
+            let (letters, mut next) = self.pending_letters(&request.query, page, pause_at, deadline).await?;
             for letter in letters.iter().filter(|_| request.redrive) {
                 let topic = self.check_redrive(&context, letter, &action)?;
                 queues_by_topic.entry(topic).or_default().insert(letter.queue.clone());
@@ -130,21 +144,46 @@ impl QueueLayer {
             let reads_originals =
                 letters.iter().any(|letter| lacks_value(letter) || action.lacks_identity(letter));
             let concurrency = if reads_originals { LARGE_REDRIVE_CONCURRENCY } else { REDRIVE_CONCURRENCY };
-            for chunk in letters.chunks(concurrency).filter(|_| !request.dry_run) {
-                match self.settle_chunk(&queue, chunk, &action, deadline).await {
-                    Err(error) if affects_one_letter(&error) => not_redriven = Some(error),
-                    result => result?,
+            for (index, chunk) in letters.chunks(concurrency).enumerate() {
+                if index > 0 && must_pause() {
+                    next = first_position(chunk);
+                    break;
                 }
+                if !request.dry_run {
+                    match self.settle_chunk(&queue, chunk, &action, deadline).await {
+                        Err(error) if affects_one_letter(&error) => {
+                            (not_redriven, cursor.failed_chunk) = (Some(error), first_position(chunk));
+                        }
+                        result => result?,
+                    }
+                }
+                (response.letters, remaining) =
+                    (response.letters + chunk.len() as u64, remaining - chunk.len());
             }
-            response.letters += letters.len() as u64;
-            cursor = next;
+            (is_done, cursor.position) = (next.is_none(), next.unwrap_or_default());
+            if !is_done && (remaining == 0 || must_pause()) {
+                response.next = cursor.to_string();
+            }
+        }
+        if let Some(from) =
+            cursor.failed_chunk.filter(|_| is_done && not_redriven.is_none() && !request.dry_run)
+        {
+            // An earlier request has skipped dead letters. Trying the first one again gives the reason.
+            let (letters, _) =
+                self.pending_letters(&request.query, (ids, from, 1), pause_at, deadline).await?;
+            for letter in letters.iter().filter(|_| request.redrive) {
+                self.check_redrive(&context, letter, &action)?;
+            }
+            self.settle_chunk(&queue, &letters, &action, deadline).await?;
+            let error = ApiError::new(ErrorCode::Conflict, "some dead letters could not be redriven");
+            not_redriven = Some(error.hint("repeat the redrive for those that remain"));
         }
         for (topic, queues) in queues_by_topic {
             let gets_other_letters =
                 |reader: &str| request.query.queue.is_empty() && queues.iter().any(|name| name != reader);
             response.warnings.extend(self.copy_warnings(&context, &topic, &gets_other_letters));
         }
-        not_redriven.map_or(Ok(response), Err)
+        not_redriven.filter(|_| is_done).map_or(Ok(response), Err)
     }
 
     async fn requested_action(
@@ -285,6 +324,10 @@ impl QueueLayer {
             && (record.value == letter.record.value || lacks_value(letter));
         Ok(is_same.then_some(record))
     }
+}
+
+fn first_position(letters: &[DeadLetter]) -> Option<DeadLetterCursor> {
+    letters.first().map(|letter| (letter.topic_partition.partition, letter.record.offset.0))
 }
 
 /// True if the letter stays pending, but must not block the letters after it.

@@ -67,7 +67,7 @@ fn fill_remote_segments(log: &mut PartitionLog) {
     }
 }
 
-/// Gives each queue its 100,000 unacknowledged records, with an acknowledged one after each.
+/// Gives each queue 100,000 unacknowledged records, with an acknowledged one after each.
 fn full_ack_states(queues: u128) -> QueueAckStates {
     let (mut states, unacked) = (QueueAckStates::default(), (0..200_000).step_by(2));
     let retry = RecordRetryState { attempts: 2, failures: 1, due_ms: 1 << 41, rejected: false };

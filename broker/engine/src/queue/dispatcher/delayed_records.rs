@@ -48,7 +48,7 @@ impl DueTimeIndex {
         self.0.iter_from([to_column(due_ms), offset]).map(|[due, offset]| (from_column(due), offset))
     }
 
-    fn count_after(&self, time_ms: i64) -> usize {
+    pub(super) fn count_after(&self, time_ms: i64) -> usize {
         self.0.len() - self.0.count_below([to_column(time_ms), u64::MAX])
     }
 }

@@ -38,7 +38,7 @@ impl QueueDispatcher {
     }
 
     /// The memory that grows when records are read and not finished.
-    fn job_bytes(&self) -> usize {
+    pub(super) fn job_bytes(&self) -> usize {
         (self.pending.len() - self.ready.len()) * PENDING_RECORD_BYTES
             + self.dead_letter_bytes
             + self.key_queues.memory_bytes()

@@ -234,3 +234,46 @@ fn delayed_record_takes_a_few_bytes_and_cancelling_frees_them() {
     assert!(dispatcher.state_bytes() < 1_000, "{}", dispatcher.state_bytes());
     assert_eq!(dispatcher.delayed_from((0, 0)).collect::<Vec<_>>(), [(1, 0)]);
 }
+
+#[test]
+fn full_schedule_reads_on_and_delivers_every_record_when_it_is_due() {
+    let due_ms =
+        |offset: u64| if offset == JOBS - 1 { 1 } else { 10 + (offset * 7_919 % 5_000).cast_signed() };
+    let mut leader = Leader::new(false, 0);
+    let (mut delivered, mut reloads) = (0, 0);
+    for now_ms in [0, 1].into_iter().chain((10..=5_010).step_by(100)) {
+        leader.now_ms = now_ms;
+        loop {
+            let dispatcher = &mut leader.dispatcher;
+            dispatcher.set_allowance(MemoryAllowance {
+                state_bytes: 0,
+                read_ahead_bytes: 0,
+                floor_bytes: 32 << 10,
+            });
+            dispatcher.tick(now_ms);
+            if dispatcher.is_full() {
+                dispatcher.unload_latest();
+            }
+            assert!(dispatcher.state_bytes() < 64 << 10);
+            if let Some(offset) = dispatcher.next_read_offset().filter(|offset| *offset < JOBS) {
+                let (due_ms, expires_ms) = (due_ms(offset), i64::MAX);
+                let record =
+                    DispatcherInputRecord { offset, key: None, due_ms, expires_ms, bytes: 9, record: None };
+                dispatcher.add_record(record, now_ms);
+            } else if dispatcher.is_ready() {
+                delivered += leader.work(|_| false);
+            } else if dispatcher.needs_reload() {
+                leader.restart();
+                reloads += 1;
+            } else {
+                break;
+            }
+        }
+        assert_eq!(
+            delivered,
+            (0..JOBS).filter(|offset| due_ms(*offset) <= now_ms).count() as u64,
+            "at {now_ms}"
+        );
+    }
+    assert!((1..10).contains(&reloads), "{reloads}");
+}

@@ -9,6 +9,7 @@ use super::queue_admin::{options_to_proto, settings_to_proto};
 pub(crate) fn details_to_proto(description: QueueDescription) -> pb::QueueDetails {
     let statuses = description.partitions.iter().filter_map(|partition| partition.result.as_ref().ok());
     let mut details = pb::QueueDetails::default();
+    details.memory_limited = statuses.clone().map(|status| status.memory_limited).sum();
     details.suspects = statuses.map(|status| status.suspects).sum();
     details.options = Some(options_to_proto(&description.queue.settings));
     details.description = Some(description_to_proto(description));

@@ -518,6 +518,7 @@ fn queue_to_facts(described: QueueDescription, now_ms: i64) -> Queue {
         rate: settings.rate_limit().map(|rate| rate.to_string()),
         is_rate_limited: statuses.iter().any(|status| status.is_rate_limited),
         min_drain_ms: min_drain_ms(settings, undelivered),
+        memory_limited: statuses.iter().map(|status| status.memory_limited).sum(),
         suspects: statuses.iter().map(|status| status.suspects).sum(),
         has_idle_workers: statuses.len() == described.partitions.len()
             && statuses.iter().all(|status| status.has_idle_workers),

@@ -66,7 +66,8 @@ impl Api {
                 self.background_tasks_health()
                     .report(self.mirrors.certificate_conditions())
                     .report(self.queues.cron_conditions())
-                    .report(self.queues.suspect_condition()),
+                    .report(self.queues.suspect_condition())
+                    .report(self.queues.memory_condition()),
             ),
             ("limits", storage.limits.health()),
         ]);

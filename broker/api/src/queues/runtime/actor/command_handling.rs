@@ -283,6 +283,13 @@ impl QueueTask {
                 lost_ms: partition.dispatcher.as_ref().map_or(0, QueueDispatcher::lost_ms),
                 is_initialized,
                 suspects: partition.dispatcher.as_ref().map_or(0, QueueDispatcher::suspect_count) as u64,
+                memory_limited: partition
+                    .dispatcher
+                    .as_ref()
+                    .filter(|_| partition.is_memory_limited())
+                    .map_or(0, |dispatcher| {
+                        dispatcher.untried_count(last_stable_offset, image.offset_gaps(partition.id))
+                    }),
                 has_idle_workers: has_waiting_workers && !partition.can_lease() && !is_rate_limited,
                 is_rate_limited,
                 blocking: partition.dispatcher.as_ref().and_then(QueueDispatcher::blocking_record),

@@ -172,7 +172,9 @@ impl QueueTask {
         let mut earliest_ms = i64::MAX;
         for partition in self.partitions.values_mut() {
             let since_ms = partition.memory_limited_since_ms.unwrap_or(now_ms).min(now_ms);
-            partition.memory_limited_since_ms = partition.is_memory_limited().then_some(since_ms);
+            let is_limited = partition.is_memory_limited()
+                || partition.dispatcher.as_ref().is_some_and(QueueDispatcher::has_unloaded_records);
+            partition.memory_limited_since_ms = is_limited.then_some(since_ms);
             earliest_ms =
                 partition.memory_limited_since_ms.map_or(earliest_ms, |_| earliest_ms.min(since_ms));
         }
@@ -289,6 +291,7 @@ impl QueueTask {
                 lease_transfer::advance(partition, self.writing.contains(&partition.id), now_ms, ops);
             }
             partition_io::flush_outbox(partition, id, self.last_time.0, &mut self.writing, ops);
+            partition.rotate_delayed_records();
             // Records that a filter skips would keep refilling the outbox, for which a transfer waits.
             let is_suspended =
                 is_paused || partition.replica.is_restoring() || partition.lease_transfer.is_active();
@@ -336,7 +339,9 @@ impl QueueTask {
         let may_rewind = self.serves_clients();
         let has_cache = dispatchers()
             .any(|dispatcher| dispatcher.cached_bytes() > 0 || may_rewind && dispatcher.can_rewind());
-        let memory_poll = dispatchers().any(QueueDispatcher::is_full).then(|| now + MEMORY_POLL_INTERVAL);
+        let memory_poll = dispatchers()
+            .any(|dispatcher| dispatcher.is_full() || dispatcher.has_unloaded_records())
+            .then(|| now + MEMORY_POLL_INTERVAL);
         let cache_expiry =
             has_cache.then(|| (self.last_request + CACHE_IDLE_TIMEOUT).max(now + CACHE_IDLE_TIMEOUT / 5));
         let is_restoring = self.partitions.values().any(|partition| partition.replica.is_restoring());

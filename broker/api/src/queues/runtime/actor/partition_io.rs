@@ -128,7 +128,7 @@ pub(crate) fn add_chunk(
         if !std::mem::take(&mut is_first) && !dispatcher.accepts_records() {
             return false;
         }
-        partition.memory_limited_since_ms = None;
+        partition.memory_limited_since_ms.take_if(|_| !dispatcher.has_unloaded_records());
         let (bytes, due_ms) = (
             DispatcherInputRecord::size(&record),
             delayed_record_delivery::due_ms(&record, &partition.topic),

@@ -79,6 +79,8 @@ pub(crate) struct QueuePartitionLeaderState {
     pub(crate) memory: PartitionMemory,
     /// Since when the memory limit has kept the dispatcher from reading, with nothing else to deliver.
     pub(crate) memory_limited_since_ms: Option<i64>,
+    /// A schedule that must start over first reads up to this offset. Otherwise it might never reach its newest records.
+    reload_offset: Option<u64>,
     /// Cancelled when this struct is dropped.
     pub(crate) dropped: CancellationToken,
 }
@@ -368,6 +370,7 @@ impl QueuePartitionLeaderState {
             has_ack_state: false,
             memory: PartitionMemory::new(memory),
             memory_limited_since_ms: None,
+            reload_offset: None,
             dropped: CancellationToken::new(),
         }
     }
@@ -407,6 +410,21 @@ impl QueuePartitionLeaderState {
                 && !dispatcher.is_ready()
                 && dispatcher.needs_record_before(self.replica.last_stable_offset().0)
         })
+    }
+
+    /// Keeps a full schedule reading, and starts over when the records that it has forgotten for that are needed.
+    pub(crate) fn rotate_delayed_records(&mut self) {
+        let Some(dispatcher) = &mut self.dispatcher else { return };
+        let end = self.replica.last_stable_offset().0;
+        self.reload_offset = dispatcher.needs_reload().then(|| self.reload_offset.unwrap_or(end));
+        let is_read = |offset| dispatcher.is_full() || !dispatcher.needs_record_before(offset);
+        if self.outbox.is_empty() && self.reload_offset.take_if(|offset| is_read(*offset)).is_some() {
+            self.reset_dispatcher(&not_leader_error());
+            // The task wakes up at once, to create the next dispatcher.
+            self.backoff_until = Some(Instant::now());
+        } else if dispatcher.is_full() && dispatcher.needs_record_before(end) {
+            dispatcher.unload_latest();
+        }
     }
 
     /// Frees the read-ahead of a queue whose workers are gone. A subscription may read while it is idle, so it must
