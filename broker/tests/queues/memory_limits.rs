@@ -8,7 +8,7 @@ use disk::faulty::FaultyDisk;
 use engine::runtime::{Clock, Env, MemoryBudget, MemoryUse, TcpNet};
 use serde_json::{Value, json};
 
-use super::cli::run;
+use super::cli::{run, run_ok};
 use super::job_fixture::{act, column, finish, read_topic, wait_for_backlog};
 use super::rest::{durable_config, post, produce, receive, restart, wait_for};
 use crate::support::rest::{get, http};
@@ -26,9 +26,8 @@ async fn start_small(disk: Arc<dyn disk::Disk>) -> (TestBroker, MemoryBudget) {
 /// Creates a topic with one partition, and a queue of the same name whose backoff outlasts the test.
 async fn create_queue(broker: &TestBroker, name: &str, options: &str) {
     broker.topic(name, 1).await;
-    let output =
-        run(broker, &format!("queue create {name} --topic {name} --backoff 20m..1h {options}"), "").await;
-    assert!(output.status.success(), "{output:?}");
+    run_ok(broker, format!("queue create {name} --topic {name} --backoff 20m..1h {options}").trim_end())
+        .await;
 }
 
 async fn fail(address: SocketAddr, queue: &str, jobs: &[Value], reason: &str) {
@@ -92,6 +91,7 @@ async fn blocked_key_stops_only_its_queue_and_is_reported_until_it_is_freed() {
         explanation.contains("memory limit for queues") && explanation.contains("never tried"),
         "{explanation}"
     );
+    let worker = tokio::spawn(finish(address, "keyed", 1));
     let is_reported = async || stdout(&broker, "cluster health").await.contains("memory for queues");
     poll_until(is_reported, |is_reported| *is_reported).await;
 
@@ -108,11 +108,11 @@ async fn blocked_key_stops_only_its_queue_and_is_reported_until_it_is_freed() {
     assert_eq!(finish(address, "other", 1).await, ["later"]);
     drop((rest, read_ahead));
 
-    let positions: Vec<_> = (0..1_000).map(|offset| format!("keyed/0@{offset}")).collect();
+    let positions: Vec<_> = (0..1_000).rev().map(|offset| format!("keyed/0@{offset}")).collect();
     for chunk in positions.chunks(100) {
         act(address, "keyed", "cancel", &chunk.iter().map(String::as_str).collect::<Vec<_>>()).await;
     }
-    assert_eq!(finish(address, "keyed", 1).await, ["free"]);
+    assert_eq!(worker.await.unwrap(), ["free"]);
     poll_until(is_reported, |is_reported| !is_reported).await;
 }
 
@@ -142,6 +142,7 @@ async fn waiting_worker_gets_jobs_when_others_release_memory() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn retry_that_a_new_leader_has_not_read_still_expires() {
     let broker = Box::pin(start_with(durable_config())).await;
+    broker.topic("q.dlq", 1).await;
     create_queue(&broker, "q", "--dlq q.dlq").await;
     let (address, messages) = (http(&broker), json!([{"value": "short", "ttl": "4s"}, {"value": "long"}]));
     post(address, "messages/batch", json!({"topic": "q", "messages": messages})).await;

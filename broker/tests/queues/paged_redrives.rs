@@ -21,7 +21,7 @@ async fn redrive_page(address: SocketAddr, after: &Value) -> (u16, Value) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn pages_redrive_each_dead_letter_once_even_if_it_fails_again_in_between() {
-    let (broker, address) = start_with_topics(&["t"]).await;
+    let (broker, address) = start_with_topics(&["t", "q.dlq"]).await;
     run_ok(&broker, "queue create q --topic t --dlq q.dlq").await;
     produce(address, "t", &["a", "b", "c", "d", "e"]).await;
     reject(address, 5, 5).await;

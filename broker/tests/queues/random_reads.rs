@@ -15,7 +15,7 @@ const BATCHES: usize = 200;
 const BATCH_RECORDS: usize = 4;
 const VALUE_BYTES: usize = 3_000;
 /// One batch, with the margins that a read adds, and the writes of a request.
-const MAX_LOOKUP_BYTES: u64 = 64 << 10;
+const MAX_LOOKUP_BYTES: u64 = 40 << 10;
 
 /// Starts a broker, and writes 2.4 MB of such messages to topic `t`.
 async fn start_with_messages(message: impl Fn(usize) -> Value) -> (TestBroker, Arc<FaultyDisk>) {

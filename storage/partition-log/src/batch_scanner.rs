@@ -63,8 +63,8 @@ pub(crate) struct BatchScanner {
     read_size: usize,
     /// The bytes that the next read fetches in addition, because the caller will skip them.
     extra_read_bytes: usize,
-    /// The position given to [`BatchScanner::stop_reads_at`], or 0 if there is none.
-    read_boundary: u64,
+    /// The position given to [`BatchScanner::stop_reads_at`].
+    read_boundary: Option<u64>,
     blocking: BlockingIoMode,
 }
 
@@ -89,7 +89,7 @@ impl BatchScanner {
             chunk,
             read_size,
             extra_read_bytes: 0,
-            read_boundary: 0,
+            read_boundary: None,
             blocking,
         }
     }
@@ -105,11 +105,11 @@ impl BatchScanner {
         self.extra_read_bytes = bytes;
     }
 
-    /// Makes reads that start before the batch at `position` end `READ_OVERHEAD_BYTES` into that batch, which
+    /// Makes reads that start at or before the batch at `position` end `READ_OVERHEAD_BYTES` into that batch, which
     /// covers its header. Without this, a read would copy much of a batch that is too large for the response.
     /// The scan can still continue past `position`.
     pub(crate) fn stop_reads_at(&mut self, position: u64) {
-        self.read_boundary = position;
+        self.read_boundary = Some(position);
     }
 
     /// Returns the buffer that the last batches were sliced from.
@@ -230,9 +230,9 @@ impl BatchScanner {
             return Err(self.corrupt("segment ends in the middle of a batch"));
         }
         let read_size = self.read_size + self.extra_read_bytes;
-        let read_size = match saturating_usize(self.read_boundary.saturating_sub(self.position)) {
-            0 => read_size,
-            before_boundary => read_size.min(before_boundary + READ_OVERHEAD_BYTES),
+        let read_size = match self.read_boundary.and_then(|boundary| boundary.checked_sub(self.position)) {
+            None => read_size,
+            Some(before_boundary) => read_size.min(saturating_usize(before_boundary) + READ_OVERHEAD_BYTES),
         };
         let mut buffer = READ_BUFFERS.take(remaining.min(read_size.max(needed)));
         let buf = buffer.as_mut_slice();

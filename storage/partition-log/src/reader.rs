@@ -594,6 +594,10 @@ fn read_segment(
         } else {
             read.push(batch, next)
         }
+        if read.remaining_bytes == 0 && !read.batches.is_empty() {
+            // Nothing more fits, so the next header is not worth a read.
+            return Ok(ReadStepOutcome::Done);
+        }
         scan.set_read_hint(read.remaining_bytes);
     }
 }

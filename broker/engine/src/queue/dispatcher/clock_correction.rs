@@ -47,9 +47,7 @@ impl QueueDispatcher {
             let RecordDeliveryState::Delayed(from_ms) = state else { continue };
             let due_ms = from_ms.saturating_sub(step_ms);
             self.move_due_time(offset, from_ms, due_ms);
-            if attempts > 0 || failures > 0 {
-                retries.insert(offset, RecordRetryState { attempts, failures, due_ms, rejected: false });
-            }
+            retries.insert(offset, RecordRetryState { attempts, failures, due_ms, rejected: false });
         }
         retries
     }

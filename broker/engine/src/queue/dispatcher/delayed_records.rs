@@ -1,6 +1,6 @@
 //! Keeps the records that are not due in packed form, and makes them ready in batches once they are.
 //!
-//! A delayed record that was never delivered is only an entry in `delayed`. A record in backoff also has a row in
+//! A delayed record that was never delivered is only an entry in `delayed`. A delivered record in backoff also has a row in
 //! `backoff`, and is absent from `pending` and `key_queues`. It is unpacked before any change. Crash suspects and
 //! records that block others with their key are not packed.
 
@@ -60,7 +60,7 @@ impl QueueDispatcher {
         let RecordDeliveryState::Delayed(due_ms) = entry.state else { return };
         let is_trusted =
             !entry.has_expired && entry.expiries == 0 && entry.suspect_wait == SuspectWait::NotStarted;
-        if !is_trusted || entry.key.is_some_and(|key| !self.key_queues.is_alone(key)) {
+        if !is_trusted || entry.attempts == 0 || entry.key.is_some_and(|key| !self.key_queues.is_alone(key)) {
             return;
         }
         let Some(entry) = self.pending.remove(&offset) else { return };

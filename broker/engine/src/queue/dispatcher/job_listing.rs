@@ -92,11 +92,7 @@ impl QueueDispatcher {
 
     /// The running and retrying records from offset `from` on, in offset order.
     pub fn jobs_from(&self, from: u64) -> impl Iterator<Item = JobStatus> {
-        let mut pending = self
-            .pending
-            .range(from..)
-            .filter_map(|(offset, entry)| self.job_status(*offset, entry))
-            .peekable();
+        let mut pending = self.unpacked_jobs_from(from).peekable();
         let packed = self.backoff.iter_from([from]).map(|row| self.decode_backoff(row));
         let mut packed = packed.filter_map(|(offset, entry)| self.job_status(offset, &entry)).peekable();
         let read = std::iter::from_fn(move || {
@@ -105,6 +101,17 @@ impl QueueDispatcher {
         });
         let unread = self.retries.iter_from(from).filter(|(offset, _)| self.needs_record(*offset));
         read.chain(unread.map(|(offset, retry)| JobStatus::from_retry(offset, retry)))
+    }
+
+    /// The jobs of [`Self::jobs_from`] that [`Self::packed_job_count`] does not count.
+    pub fn unpacked_jobs_from(&self, from: u64) -> impl Iterator<Item = JobStatus> {
+        self.pending.range(from..).filter_map(|(offset, entry)| self.job_status(*offset, entry))
+    }
+
+    /// Number of jobs that are packed or have not been read. All are retrying, and there can be millions.
+    #[must_use]
+    pub fn packed_job_count(&self) -> usize {
+        self.backoff.len() + self.retries.len()
     }
 
     /// Returns `None` for a record that has never been delivered or is finished.

@@ -123,9 +123,33 @@ impl QueueDispatcher {
         self.cached_bytes = 0;
     }
 
-    /// True if [`Self::rewind`] would free memory.
+    /// True if [`Self::shrink_ready`] would free memory.
     #[must_use]
-    pub fn can_rewind(&self) -> bool {
+    pub fn can_shrink_ready(&self, may_rewind: bool) -> bool {
+        may_rewind && self.can_rewind() || self.last_promoted().is_some()
+    }
+
+    /// Keeps only a few records ready, for a queue without workers. The caller may rewind only if no read is in flight.
+    pub fn shrink_ready(&mut self, may_rewind: bool) {
+        if may_rewind {
+            self.rewind();
+        }
+        while let Some(offset) = self.last_promoted() {
+            self.ready.remove(&offset);
+            self.pending.entry(offset).or_default().state = RecordDeliveryState::Delayed(self.ticked_ms);
+            self.delayed.insert((self.ticked_ms, offset));
+            self.pack(offset);
+            self.due_credits = 0;
+        }
+    }
+
+    /// The last ready record, if it has become ready by being due, and enough others are ready.
+    fn last_promoted(&self) -> Option<u64> {
+        let last = self.ready.last().filter(|_| self.ready.len() > MIN_READY_RECORDS)?;
+        self.pending.get(last).filter(|entry| entry.has_taken_credit && !entry.has_expired).map(|_| *last)
+    }
+
+    fn can_rewind(&self) -> bool {
         let is_untouched = |(offset, entry): (&u64, &UnackedRecord)| {
             matches!(entry.state, RecordDeliveryState::Ready | RecordDeliveryState::Blocked(_))
                 && (entry.attempts, entry.failures, entry.rejected) == (0, 0, false)
@@ -138,9 +162,8 @@ impl QueueDispatcher {
             && self.pending.last_key_value().is_some_and(is_untouched)
     }
 
-    /// Forgets the last records that were read and never delivered, so that they are read again. No read may be in
-    /// flight.
-    pub fn rewind(&mut self) {
+    /// Forgets the last records that were read and never delivered, so that they are read again.
+    fn rewind(&mut self) {
         while self.can_rewind()
             && let Some((&offset, _)) = self.pending.last_key_value()
         {

@@ -132,6 +132,7 @@ impl QueueDispatcher {
     /// Like [`QueueDispatcher::on_ack_committed`], for `first..end`. Offsets without a pending record cost nothing.
     pub fn on_range_committed(&mut self, (mut first, end): (u64, u64), now_ms: i64) {
         self.done.add(first.max(self.next_offset), end);
+        self.retries.remove_range(first, end);
         while first < end
             && let Some((&offset, _)) = self.pending.range(first..end).next()
         {

@@ -159,6 +159,22 @@ fn due_retries_and_new_jobs_take_turns() {
     }
     assert!((4_000..=6_000).contains(&retries), "{retries} of 10,000 deliveries were retries");
     assert_eq!(leader.dispatcher.delayed_count(), 0, "a due job does not await its backoff");
+
+    leader.dispatcher.shrink_ready(true);
+    assert_eq!(leader.work(|_| false), 2 * JOBS - 10_000);
+}
+
+#[test]
+fn due_retries_of_a_queue_without_workers_are_packed_again() {
+    let mut leader = Leader::new(false, 3_000);
+    leader.work(|_| true);
+    leader.now_ms += 2 * BACKOFF_MS;
+    leader.dispatcher.tick(leader.now_ms);
+    assert!(leader.dispatcher.can_shrink_ready(false));
+    leader.dispatcher.shrink_ready(false);
+    leader.dispatcher.tick(leader.now_ms);
+    assert!(leader.dispatcher.read_ahead_bytes() < 16 << 10 && leader.dispatcher.next_event_ms().is_none());
+    assert_eq!(leader.work(|_| false), 3_000);
 }
 
 #[test]
@@ -212,7 +228,7 @@ fn rewound_records_are_read_again_and_finished_ones_are_not() {
         (leader.key, leader.stored.done) = (|offset| offset % 700, [(500, 510)].into_iter().collect());
         leader.restart();
         let held = leader.receive(1);
-        leader.dispatcher.rewind();
+        leader.dispatcher.shrink_ready(true);
         assert!(leader.dispatcher.next_offset() < 40 && leader.bytes() < 32 << 10);
         leader.finish(&held[0]);
         assert_eq!(leader.work(|_| false), 989);

@@ -11,13 +11,14 @@ use super::command::{JobQuery, PartitionJobs};
 
 /// The state of the records that have never been delivered. They are listed only on request.
 pub(crate) const WAITING: &str = "waiting";
+const RETRYING: &str = "retrying";
 /// The names of all states.
-pub(crate) const STATE_NAMES: [&str; 5] = ["running", "retrying", "suspect", "blocked", WAITING];
+pub(crate) const STATE_NAMES: [&str; 5] = ["running", RETRYING, "suspect", "blocked", WAITING];
 
 pub(crate) fn state_name(state: JobState) -> &'static str {
     match state {
         JobState::Running { .. } => "running",
-        JobState::Retrying { .. } => "retrying",
+        JobState::Retrying { .. } => RETRYING,
         JobState::Suspect => "suspect",
         JobState::Blocked => "blocked",
     }
@@ -38,32 +39,38 @@ impl QueueTask {
                 Some((Ordering::Greater, _)) | None => 0,
             };
             let stored = partition.replica.with_ack_state(self.queue.id, AckState::clone).unwrap_or_default();
-            let delivered: &mut dyn Iterator<Item = JobStatus> = match &partition.dispatcher {
-                Some(dispatcher) => &mut dispatcher.jobs_from(0),
-                None => {
-                    &mut stored.retries.iter().map(|(offset, retry)| JobStatus::from_retry(offset, retry))
+            let dispatcher = partition.dispatcher.as_ref();
+            let unpacked_from =
+                |from| dispatcher.into_iter().flat_map(move |one| one.unpacked_jobs_from(from));
+            let all_from = |from| -> Box<dyn Iterator<Item = JobStatus> + '_> {
+                let from_retry = |(offset, retry)| JobStatus::from_retry(offset, retry);
+                match dispatcher {
+                    Some(dispatcher) => Box::new(dispatcher.jobs_from(from)),
+                    None => Box::new(stored.retries.iter_from(from).map(from_retry)),
                 }
             };
-            let (mut jobs, mut counts, mut not_waiting) = (Vec::new(), BTreeMap::new(), stored.done);
-            for job in delivered {
-                let state = state_name(job.state);
-                *counts.entry(state).or_default() += 1;
+            let is_selected =
+                |job: &JobStatus| query.state.is_empty() || state_name(job.state) == query.state;
+            let jobs: Vec<_> = match query.state.as_str() {
+                "" | RETRYING => all_from(from).filter(is_selected).take(remaining).collect(),
+                _ => unpacked_from(from).filter(is_selected).take(remaining).collect(),
+            };
+            let packed = dispatcher.map_or(stored.retries.len(), QueueDispatcher::packed_job_count) as u64;
+            let mut counts = BTreeMap::from_iter((packed > 0).then_some((RETRYING, packed)));
+            let mut not_waiting = stored.done.clone();
+            for job in unpacked_from(0) {
+                *counts.entry(state_name(job.state)).or_default() += 1;
                 not_waiting.add(job.offset, job.offset + 1);
-                if job.offset >= from
-                    && jobs.len() < remaining
-                    && (query.state.is_empty() || state == query.state)
-                {
-                    jobs.push(job);
-                }
             }
             let completing = partition.dispatcher.iter().flat_map(QueueDispatcher::completing_offsets);
             completing.for_each(|offset| not_waiting.add(offset, offset + 1));
             let (skipped, end) = (partition.skipped_offsets(), partition.replica.last_stable_offset().0);
             not_waiting.add(skipped.start, skipped.end);
-            counts.insert(
-                WAITING,
-                not_waiting.count_missing((stored.floor, end), image.offset_gaps(partition.id)),
-            );
+            let unfinished = not_waiting.count_missing((stored.floor, end), image.offset_gaps(partition.id));
+            counts.insert(WAITING, unfinished.saturating_sub(packed));
+            if query.state == WAITING {
+                all_from(from).for_each(|job| not_waiting.add(job.offset, job.offset + 1));
+            }
             not_waiting.add(0, from.max(stored.floor));
             remaining -= jobs.len();
             let (replica, not_waiting) =

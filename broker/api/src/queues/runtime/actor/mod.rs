@@ -178,7 +178,10 @@ impl QueueTask {
             earliest_ms =
                 partition.memory_limited_since_ms.map_or(earliest_ms, |_| earliest_ms.min(since_ms));
         }
-        self.memory_limited_since_ms.store(if is_paused { i64::MAX } else { earliest_ms }, Ordering::Relaxed);
+        // While all workers are busy, reading further would not deliver more.
+        let is_reported = earliest_ms < i64::MAX && !is_paused && self.has_waiting_workers();
+        self.memory_limited_since_ms
+            .store(if is_reported { earliest_ms } else { i64::MAX }, Ordering::Relaxed);
     }
 
     /// Gives each dispatcher the current lease limit, log start offset and position of the filter scanner.
@@ -214,7 +217,15 @@ impl QueueTask {
         self.settle_deferred(now_ms);
         for partition in self.partitions.values_mut().filter(|partition| partition.can_settle()) {
             if let Some(dispatcher) = &mut partition.dispatcher {
+                // Records can become due in thousands of partitions at once, so each must see what the others took.
+                let is_due = dispatcher.next_event_ms().is_some_and(|at_ms| at_ms <= now_ms);
+                if is_due {
+                    partition.memory.update(Some(&mut *dispatcher));
+                }
                 partition.outbox.retries.extend(dispatcher.tick(now_ms));
+                if is_due {
+                    partition.memory.update(Some(&mut *dispatcher));
+                }
                 partition.dead_letters.extend(dispatcher.take_dead_letters());
             }
         }
@@ -338,7 +349,7 @@ impl QueueTask {
         let dispatchers = || self.partitions.values().filter_map(|partition| partition.dispatcher.as_ref());
         let may_rewind = self.serves_clients();
         let has_cache = dispatchers()
-            .any(|dispatcher| dispatcher.cached_bytes() > 0 || may_rewind && dispatcher.can_rewind());
+            .any(|dispatcher| dispatcher.cached_bytes() > 0 || dispatcher.can_shrink_ready(may_rewind));
         let memory_poll = dispatchers()
             .any(|dispatcher| dispatcher.is_full() || dispatcher.has_unloaded_records())
             .then(|| now + MEMORY_POLL_INTERVAL);

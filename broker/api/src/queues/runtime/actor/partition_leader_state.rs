@@ -432,9 +432,7 @@ impl QueuePartitionLeaderState {
     pub(crate) fn free_read_ahead(&mut self, may_rewind: bool) {
         let Some(dispatcher) = &mut self.dispatcher else { return };
         dispatcher.clear_cache();
-        if may_rewind && !self.in_flight.reading && self.filter_watch.is_none() {
-            dispatcher.rewind();
-        }
+        dispatcher.shrink_ready(may_rewind && !self.in_flight.reading && self.filter_watch.is_none());
     }
 }
 
