@@ -177,14 +177,19 @@ impl QueueTask {
             self.partitions.insert(
                 id,
                 existing.unwrap_or_else(|| {
-                    QueuePartitionLeaderState::new(id, topic, replica, self.generations.clone())
+                    QueuePartitionLeaderState::new(
+                        id,
+                        topic,
+                        replica,
+                        self.generations.clone(),
+                        self.api.registry.memory.clone(),
+                    )
                 }),
             );
         }
         for partition in previous.values_mut() {
             partition.reset_dispatcher(&not_leader_error());
             partition.fail_deferred(&not_leader_error());
-            partition.update_budget(&self.read_ahead);
         }
     }
 
@@ -278,6 +283,13 @@ impl QueueTask {
                 lost_ms: partition.dispatcher.as_ref().map_or(0, QueueDispatcher::lost_ms),
                 is_initialized,
                 suspects: partition.dispatcher.as_ref().map_or(0, QueueDispatcher::suspect_count) as u64,
+                memory_limited: partition
+                    .dispatcher
+                    .as_ref()
+                    .filter(|_| partition.is_memory_limited())
+                    .map_or(0, |dispatcher| {
+                        dispatcher.untried_count(last_stable_offset, image.offset_gaps(partition.id))
+                    }),
                 has_idle_workers: has_waiting_workers && !partition.can_lease() && !is_rate_limited,
                 is_rate_limited,
                 blocking: partition.dispatcher.as_ref().and_then(QueueDispatcher::blocking_record),
@@ -304,7 +316,7 @@ fn next_jitter(last: u64) -> u64 {
 
 fn schedule_backlog_error() -> ApiError {
     ApiError::new(ErrorCode::Overloaded, "the delayed record has not been loaded by the scheduler yet")
-        .reason("too many overdue delayed records are waiting for their topics to accept them")
+        .reason("earlier delayed records use all the memory that the broker has for them")
         .retry_after_ms(1_000)
 }
 
