@@ -11,9 +11,9 @@ use engine::metadata::image::MetadataImage;
 /// An assignment is stored before its member receives it, so a current image covers every topic that a member reads.
 pub(super) fn consumed_topics(image: &MetadataImage, entry: &GroupWithOffsets) -> Option<Subscription> {
     let mut consumed = Subscription::default();
-    for member in entry.group.members.values() {
-        consumed.topics.extend(member.subscription.topics.iter().cloned());
-        consumed.patterns.extend(member.subscription.patterns.iter().cloned());
+    for subscription in entry.group.members.subscriptions() {
+        consumed.topics.extend(subscription.topics.iter().cloned());
+        consumed.patterns.extend(subscription.patterns.iter().cloned());
     }
     let assigned: BTreeSet<_> =
         entry.group.assignment.slots().keys().map(|partition| partition.topic).collect();

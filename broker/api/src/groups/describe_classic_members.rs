@@ -86,7 +86,7 @@ fn to_member(classic: &ClassicGroup, member: &ClassicMember) -> Member {
         instance: member.instance.clone(),
         client_id: member.client_id.clone(),
         host: member.host.clone(),
-        subscription: Subscription { topics, ..Subscription::default() },
+        subscription: Subscription { topics, ..Subscription::default() }.into(),
         assignor: None,
         session_timeout_ms: member.session_timeout_ms,
         join_epoch: MemberEpoch(0),

@@ -81,7 +81,7 @@ impl ConsumerGroupLayer {
         let Some(member) = entry.and_then(|entry| entry.group.validate_member(id, known_epoch).ok()) else {
             return Ok(());
         };
-        if member.subscription == subscription {
+        if *member.subscription == subscription {
             return Ok(());
         }
         let member = member.clone();

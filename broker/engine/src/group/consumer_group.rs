@@ -1,6 +1,8 @@
 //! The state of one consumer group: membership, rebalancing and epoch validation.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::sync::Arc;
 
 use mutant::Mutant;
 use serde::{Deserialize, Serialize};
@@ -9,6 +11,7 @@ use wire::ids::{Generation, MemberEpoch, MemberId, TopicId, TopicIdPartition};
 use super::assignor::{Assignor, AssignorInput};
 use super::command::{GroupReply, JoinCommand};
 use super::error::GroupError;
+use super::group_members::GroupMembers;
 use super::member::{Member, Subscription};
 use super::partition_ownership::{GroupAssignment, OwningGroupMember, PartitionOwnership};
 use super::rebalance_reason::RebalanceReason;
@@ -58,7 +61,7 @@ impl GroupPhase {
     }
 }
 
-/// A consumer group's members and assignment, without its offsets. Field order is part of the stored format.
+/// A consumer group's members and assignment, without its offsets. A clone shares both. Field order is part of the stored format.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Group {
     /// Number of rebalances so far.
@@ -66,7 +69,7 @@ pub struct Group {
     /// The group epoch, which increases with every assignment change.
     pub epoch: MemberEpoch,
     /// The group's members, by ID.
-    pub members: BTreeMap<MemberId, Member>,
+    pub members: GroupMembers,
     /// The current and target owner of each partition.
     pub assignment: GroupAssignment,
     /// The assignor of the last rebalance.
@@ -125,8 +128,7 @@ impl Group {
 
     /// Finds the static member with the given instance ID.
     pub fn instance(&self, instance: &str) -> Option<(MemberId, &Member)> {
-        let found = self.members.iter().find(|(_, member)| member.instance.as_deref() == Some(instance));
-        found.map(|(id, member)| (*id, member))
+        self.members.with_instance(instance)
     }
 
     /// Adds a member or changes its subscription. Returns the reason for a rebalance if one is needed.
@@ -171,7 +173,7 @@ impl Group {
             instance: join.instance.clone(),
             client_id: join.client_id.clone(),
             host: join.host.clone(),
-            subscription: join.subscription.clone(),
+            subscription: Arc::new(join.subscription.clone()),
             assignor: join.assignor,
             session_timeout_ms: join.session_timeout_ms,
             join_epoch,
@@ -185,7 +187,7 @@ impl Group {
         let client_id = join.client_id.clone();
         Ok(match &previous {
             None => Some(RebalanceReason::Joined { client_id }),
-            Some(old) if old.subscription != join.subscription || old.assignor != join.assignor => {
+            Some(old) if *old.subscription != join.subscription || old.assignor != join.assignor => {
                 Some(RebalanceReason::SubscriptionChanged { client_id })
             }
             // A retry or a rejoining static member does not need a rebalance.
@@ -229,9 +231,8 @@ impl Group {
         keep_assignment: bool,
         time_ms: i64,
     ) -> Option<RebalanceReason> {
-        let member = self.members.get_mut(&id)?;
-        if keep_assignment && member.instance.is_some() {
-            member.is_away = true;
+        if keep_assignment && self.members.get(&id)?.instance.is_some() {
+            self.members.mark_away(id);
             return None;
         }
         Some(RebalanceReason::Left { client_id: self.remove(id, time_ms)? })
@@ -249,7 +250,7 @@ impl Group {
         if self.members.is_empty() {
             self.idle_since_ms = time_ms;
         }
-        Some(member.client_id)
+        Some(member.client_id.clone())
     }
 
     /// Pauses or resumes the group, and notifies all members if the state changed.
@@ -270,8 +271,10 @@ impl Group {
     ) -> bool {
         let is_reader = |member: &Member| member.is_kafka_reader && !member.is_away;
         let readers = self.members.values().filter(|member| is_reader(member) && !self.paused);
+        let subscriptions: BTreeMap<_, _> =
+            readers.map(|member| (Arc::as_ptr(&member.subscription), &member.subscription)).collect();
         let topics: BTreeSet<TopicId> =
-            readers.flat_map(|member| member.subscription.resolve(catalog)).collect();
+            subscriptions.values().flat_map(|subscription| subscription.resolve(catalog)).collect();
         partitions.any(|tp| {
             let owner = self.assignment.owner(tp).and_then(|owner| self.members.get(&owner.member));
             topics.contains(&tp.topic) || owner.is_some_and(is_reader)
@@ -287,7 +290,8 @@ impl Group {
 
     /// True if the creation, change or deletion of this topic affects the group.
     pub(super) fn is_affected_by_topic(&self, name: &str, id: TopicId) -> bool {
-        self.members.values().any(|member| member.subscription.covers(name)) || self.assignment.has_topic(id)
+        self.members.subscriptions().any(|subscription| subscription.covers(name))
+            || self.assignment.has_topic(id)
     }
 
     /// Recomputes the targets. No member loses a partition before it releases it.
@@ -297,11 +301,17 @@ impl Group {
         reason: RebalanceReason,
         time_ms: Option<i64>,
     ) {
-        let mut members: Vec<(MemberId, BTreeSet<TopicId>)> =
-            self.members.iter().map(|(id, member)| (*id, member.subscription.resolve(catalog))).collect();
-        members.sort_by_key(|(id, _)| (self.members.get(id).map(|member| member.join_epoch), *id));
+        let mut by_join_order: Vec<_> = self.members.iter().collect();
+        by_join_order.sort_by_key(|(id, member)| (member.join_epoch, **id));
+        // Equal subscriptions have the same address. The order of the addresses does not affect the result.
+        let mut resolved = BTreeMap::new();
+        let with_topics = |(id, member): (&MemberId, &Member)| {
+            let topics = resolved.entry(Arc::as_ptr(&member.subscription));
+            (*id, Rc::clone(topics.or_insert_with(|| Rc::new(member.subscription.resolve(catalog)))))
+        };
+        let members: Vec<_> = by_join_order.into_iter().map(with_topics).collect();
         let mut topics = BTreeMap::new();
-        for id in members.iter().flat_map(|(_, topics)| topics) {
+        for id in resolved.values().flat_map(|topics| topics.iter()) {
             topics.entry(*id).or_insert_with(|| catalog.by_id(*id).map_or(0, |topic| topic.partitions));
         }
         self.assignor = self.elect_assignor();
@@ -341,9 +351,9 @@ impl Group {
             .unwrap_or_default()
     }
 
-    /// Asserts the member invariants, which must hold after every command.
-    pub(super) fn assert_member_invariants(&self) {
-        for member in self.members.values() {
+    /// Asserts the member invariants, which must hold after every command, for the members that changed since `before`.
+    pub(super) fn assert_member_invariants(&self, before: &Self) {
+        for member in self.members.changes_since(&before.members).filter_map(|change| change.after) {
             assert!(member.join_epoch <= member.epoch, "a member's epoch must not precede its join epoch");
             assert!(member.epoch <= self.epoch, "a member's epoch must not exceed the group epoch");
         }
@@ -368,8 +378,7 @@ impl Group {
     /// update to fetch.
     fn notify_members(&mut self, to_notify: &BTreeSet<MemberId>, epoch: MemberEpoch) {
         for id in to_notify {
-            if let Some(member) = self.members.get_mut(id) {
-                member.epoch = epoch;
+            if self.members.set_epoch(*id, epoch) {
                 self.epoch = epoch;
             }
         }

@@ -12,7 +12,7 @@ use super::classic::ClassicMember;
 use super::topic_catalog::TopicCatalog;
 
 /// The topics that a member subscribes to, by name and by pattern. Field order is part of the stored format.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 pub struct Subscription {
     /// Topic names. A topic that does not exist yet is assigned once it is created.
     pub topics: BTreeSet<String>,
@@ -60,8 +60,8 @@ pub struct Member {
     pub client_id: String,
     /// The client's address.
     pub host: String,
-    /// The topics that the member subscribes to.
-    pub subscription: Subscription,
+    /// The topics that the member subscribes to. Members of a group share equal subscriptions.
+    pub subscription: Arc<Subscription>,
     /// The member's preferred assignor. The group uses the assignor that most members prefer.
     pub assignor: Option<Assignor>,
     /// Session timeout, in milliseconds.

@@ -13,7 +13,6 @@
 //! All of this state is replicated, so a new coordinator continues where the previous one stopped.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use wire::ids::{Generation, MemberId, PartitionIndex, TopicId, TopicIdPartition};
 
@@ -25,6 +24,7 @@ use super::classic::{
 use super::command::{GroupReply, JoinCommand};
 use super::consumer_group::Group;
 use super::error::GroupError;
+use super::group_members::GroupMembers;
 use super::member::{ClassicMembership, Member, Subscription};
 use super::partition_ownership::GroupAssignment;
 use super::topic_catalog::TopicCatalog;
@@ -35,7 +35,8 @@ const COOPERATIVE_STICKY: &str = "cooperative-sticky";
 impl Group {
     /// The members that use the classic protocol.
     pub fn classic_members(&self) -> impl Iterator<Item = (MemberId, &ClassicMembership)> {
-        self.members.iter().filter_map(|(id, member)| Some((*id, member.classic.as_deref()?)))
+        let classic = self.members.iter().filter_map(|(id, member)| Some((*id, member.classic.as_deref()?)));
+        classic.take(self.members.classic_count())
     }
 
     /// True if `member` uses the classic protocol and has to send `JoinGroup` to catch up with the group.
@@ -126,10 +127,10 @@ impl Group {
             .map_or(self.classic_generation(), |previous| previous.generation);
         let assignment =
             encode_assignment(subscription.version, &self.active_partitions(id, &subscription, catalog));
-        let member = self.members.get_mut(&id).ok_or_else(unknown)?;
+        let member = self.members.get(&id).ok_or_else(unknown)?;
         let details = ClassicMember { assignment, joined_ms: member.joined_ms, ..details.clone() };
         let epoch = member.epoch;
-        member.classic = Some(Arc::new(ClassicMembership { details, generation, epoch, is_revoking }));
+        self.members.set_classic(id, ClassicMembership { details, generation, epoch, is_revoking });
         Ok(GroupReply::Joined { epoch, generation: Generation(generation.unsigned_abs().into()) })
     }
 
@@ -165,23 +166,23 @@ impl Group {
             owners
                 .extend(resolve_partitions(&assigned, catalog).into_iter().map(|partition| (partition, *id)));
             self.join(&join_command(*id, details, &subscription), false, max_members)?;
-            if let Some(member) = self.members.get_mut(id) {
+            if let Some(member) = self.members.get(id) {
                 let (details, generation, epoch) = (details.clone(), classic.generation, member.epoch);
-                member.classic =
-                    Some(Arc::new(ClassicMembership { details, generation, epoch, is_revoking: false }));
+                self.members
+                    .set_classic(*id, ClassicMembership { details, generation, epoch, is_revoking: false });
             }
         }
         self.generation = self.generation.max(Generation(classic.generation.unsigned_abs().into()));
         self.assignment = GroupAssignment::default();
         self.assignment.retarget(&owners, |_| true, self.epoch);
-        self.members.values_mut().for_each(|member| member.epoch = self.epoch);
+        classic.members.keys().for_each(|id| _ = self.members.set_epoch(*id, self.epoch));
         Ok(())
     }
 
     /// If only classic members remain, removes them and returns them as a classic group. That group starts with
     /// a rebalance, because it needs a leader that watches the subscribed topics.
     pub(super) fn downgrade(&mut self) -> Option<ClassicGroup> {
-        if self.members.values().any(|member| member.classic.is_none()) {
+        if self.members.classic_count() < self.members.len() {
             return None;
         }
         let members: BTreeMap<MemberId, ClassicMember> =
@@ -189,7 +190,7 @@ impl Group {
         let mut offered = members.values().next()?.protocols.iter().map(|offered| &offered.name);
         let protocol = offered.find(|name| members.values().all(|member| member.supports(name)))?.clone();
         let generation = self.classic_members().map(|(_, classic)| classic.generation).max()?;
-        self.members.clear();
+        self.members = GroupMembers::default();
         self.assignment = GroupAssignment::default();
         let protocol_type = CONSUMER_PROTOCOL_TYPE.to_owned();
         Some(ClassicGroup { generation, is_stable: false, protocol_type, protocol, leader: None, members })

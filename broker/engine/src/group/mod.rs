@@ -21,6 +21,7 @@ mod command;
 mod committed_offsets;
 mod consumer_group;
 mod error;
+mod group_members;
 mod member;
 mod mixed_group;
 mod partition_ownership;
@@ -41,6 +42,7 @@ pub use command::{
 pub use committed_offsets::{NO_OFFSET, OffsetAndMetadata, RESET_TO_EARLIEST, TopicOffsets, is_negative};
 pub use consumer_group::{Group, GroupPhase, RebalanceSummary};
 pub use error::GroupError;
+pub use group_members::GroupMembers;
 pub use member::{ClassicMembership, Member, Subscription};
 pub use partition_ownership::{GroupAssignment, OwningGroupMember, PartitionOwnership};
 pub use rebalance_reason::RebalanceReason;

@@ -580,8 +580,8 @@ impl ConsumerGroupRegistry {
     }
 
     fn put(&mut self, id: &GroupId, group: Group) {
-        group.assert_member_invariants();
         self.update(id, |entry| {
+            group.assert_member_invariants(&entry.group);
             assert!(entry.group.epoch <= group.epoch, "a group's epoch must not decrease");
             assert!(entry.group.generation <= group.generation, "a group's generation must not decrease");
             let has_both = !group.members.is_empty() && entry.classic_member_count() > 0;

@@ -50,7 +50,7 @@ impl Subscription {
 }
 
 impl Member {
-    fn bytes(&self) -> usize {
+    pub(super) fn bytes(&self) -> usize {
         let instance = self.instance.as_ref().map_or(0, String::len);
         let classic = self.classic.as_ref().map_or(0, |classic| MEMBER_BYTES + classic.details.bytes());
         MEMBER_BYTES + classic + instance + self.client_id.len() + self.host.len() + self.subscription.bytes()
@@ -60,8 +60,7 @@ impl Member {
 impl Group {
     /// Size of members and assignment, in bytes.
     pub fn bytes(&self) -> usize {
-        let members: usize = self.members.values().map(Member::bytes).sum();
-        GROUP_OVERHEAD_BYTES + members + SLOT_BYTES * self.assignment.slots().len()
+        GROUP_OVERHEAD_BYTES + self.members.bytes() + SLOT_BYTES * self.assignment.slots().len()
     }
 }
 

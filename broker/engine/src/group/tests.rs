@@ -11,6 +11,9 @@ use wire::ids::{GroupId, MemberEpoch, MemberId, Offset, PartitionIndex, TopicId,
 use wire::topic_pattern::TopicPattern;
 
 use super::*;
+use crate::metadata::storage::codec;
+
+mod member_changes;
 
 /// An in-memory topic catalog, keyed by topic name.
 #[derive(Debug, Clone, Default)]
@@ -638,7 +641,11 @@ impl GroupHistoryModel {
             assert_eq!(self.fixture.committed(*tp), Some(*offset));
         }
         let stored = self.fixture.groups.all().iter().map(|(id, entry)| {
-            (id.clone(), GroupWithOffsets::new(Group::clone(&entry.group), entry.offsets.clone()))
+            let stored = codec::encode(codec::FIELD, &entry.group).unwrap();
+            (
+                id.clone(),
+                GroupWithOffsets::new(codec::decode(codec::FIELD, &stored).unwrap(), entry.offsets.clone()),
+            )
         });
         assert_eq!(
             ConsumerGroupRegistry::from_stored(stored.collect()),

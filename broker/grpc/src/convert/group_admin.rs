@@ -105,7 +105,7 @@ fn member(GroupMember { id, member, partitions }: GroupMember) -> pb::GroupMembe
         instance_id: member.instance.unwrap_or_default(),
         client_id: member.client_id,
         host: member.host,
-        topics: member.subscription.topics.into_iter().collect(),
+        topics: member.subscription.topics.iter().cloned().collect(),
         patterns: member.subscription.patterns.iter().map(ToString::to_string).collect(),
         assignor: member.assignor.map(|assignor| assignor.name().to_owned()).unwrap_or_default(),
         session_timeout_ms: member.session_timeout_ms,

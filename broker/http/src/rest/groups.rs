@@ -139,7 +139,7 @@ document! {
         /// The address that the member connects from.
         host: String = member.host,
         /// The topics that the member subscribes to.
-        topics: Vec<String> = member.subscription.topics.into_iter().collect(),
+        topics: Vec<String> = member.subscription.topics.iter().cloned().collect(),
         /// The topic patterns that the member subscribes to.
         patterns: Vec<String> = member.subscription.patterns.iter().map(ToString::to_string).collect(),
         /// The member's preferred assignor.

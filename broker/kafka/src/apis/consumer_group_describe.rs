@@ -134,7 +134,7 @@ fn describe_member(
         member_epoch: if group_member.member.is_away { AWAY_EPOCH } else { epoch },
         client_id: group_member.member.client_id,
         client_host: format!("/{}", group_member.member.host),
-        subscribed_topic_names: group_member.member.subscription.topics.into_iter().collect(),
+        subscribed_topic_names: group_member.member.subscription.topics.iter().cloned().collect(),
         // The topics that match a regular expression are listed by name.
         subscribed_topic_regex: Some(String::new()),
         assignment: member_assignment(group_member.id, partitions, ids, current_owner),

@@ -211,7 +211,7 @@ impl ConsumerGroupLayer {
             instance: instance.or_else(|| existing.and_then(|existing| existing.instance.clone())),
             client_id: validate_name("client_id", context.client_id.to_string())?,
             host: context.host.map(|host| host.to_string()).unwrap_or_default(),
-            subscription,
+            subscription: Arc::unwrap_or_clone(subscription),
             assignor,
             session_timeout_ms,
             take_over: false,
@@ -237,12 +237,14 @@ impl ConsumerGroupLayer {
         existing: Option<&Member>,
         request: &ConsumerHeartbeatRequest,
         regex: Option<&Regex>,
-    ) -> Result<Subscription, ApiError> {
+    ) -> Result<Arc<Subscription>, ApiError> {
         let mut topics: BTreeSet<String> = match (&request.topics, existing, regex) {
             (Some(topics), ..) => topics.iter().cloned().collect(),
             // Reuse the previous topics only if no regular expression is involved, because its earlier
             // matches may have been deleted.
-            (None, Some(existing), None) if request.regex.is_none() => existing.subscription.topics.clone(),
+            (None, Some(existing), None) if request.regex.is_none() => {
+                return Ok(existing.subscription.clone());
+            }
             _ => BTreeSet::new(),
         };
         if let Some(regex) = regex {
@@ -251,7 +253,7 @@ impl ConsumerGroupLayer {
                 matching.filter(|name| self.access.may_describe(context, ResourceKind::Topic, name)).cloned(),
             );
         }
-        Ok(Subscription { topics, ..Subscription::default() })
+        Ok(Arc::new(Subscription { topics, ..Subscription::default() }))
     }
 
     /// Releases the partitions that were revoked from the member and that it is not reading. Returns an image

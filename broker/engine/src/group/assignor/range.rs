@@ -9,8 +9,9 @@ use super::input::AssignorInput;
 pub(super) fn assign(input: &AssignorInput<'_>) -> BTreeMap<TopicIdPartition, MemberId> {
     let mut targets = BTreeMap::new();
     for (topic, count) in input.topics {
-        let subscribers: Vec<MemberId> =
-            input.members.iter().filter(|(_, topics)| topics.contains(topic)).map(|(id, _)| *id).collect();
+        let subscribers = input.members.iter().filter(|(_, topics)| topics.contains(topic));
+        // Further subscribers would get no partition.
+        let subscribers: Vec<MemberId> = subscribers.map(|(id, _)| *id).take(*count as usize).collect();
         let Ok(subscriber_count) = u32::try_from(subscribers.len()) else { continue };
         if subscriber_count == 0 {
             continue;

@@ -11,6 +11,7 @@
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 
 use wire::ids::{MemberId, PartitionIndex, TopicId, TopicIdPartition};
 
@@ -51,7 +52,7 @@ pub(super) fn balance<'a>(input: &AssignorInput<'a>) -> StickyState<'a> {
 /// with the number of partitions. Members with the same subscription form a class, so finding a topic's least
 /// loaded subscriber examines a few classes instead of all members.
 pub(super) struct StickyState<'a> {
-    members: &'a [(MemberId, BTreeSet<TopicId>)],
+    members: &'a [(MemberId, Rc<BTreeSet<TopicId>>)],
     current_owners: &'a BTreeMap<TopicIdPartition, MemberId>,
     member_indexes: BTreeMap<MemberId, usize>,
     assigned: Vec<MemberPartitions>,
@@ -106,6 +107,8 @@ impl MemberPartitions {
 impl<'a> StickyState<'a> {
     fn new(input: &AssignorInput<'a>) -> Self {
         let mut class_by_topics: BTreeMap<&BTreeSet<TopicId>, usize> = BTreeMap::new();
+        // This spares members that share a set from comparing its topics.
+        let mut class_by_address = BTreeMap::new();
         let mut state = Self {
             members: input.members,
             current_owners: input.current_owners,
@@ -122,13 +125,16 @@ impl<'a> StickyState<'a> {
         };
         for (index, (member, topics)) in input.members.iter().enumerate() {
             state.member_indexes.insert(*member, index);
-            let class = *class_by_topics.entry(topics).or_insert_with(|| {
+            let add_class = || {
                 state.classes.push(BTreeSet::new());
-                for topic in topics {
+                for topic in topics.iter() {
                     state.classes_by_topic.entry(*topic).or_default().push(state.classes.len() - 1);
                 }
                 state.classes.len() - 1
-            });
+            };
+            let class = *class_by_address
+                .entry(Rc::as_ptr(topics))
+                .or_insert_with(|| *class_by_topics.entry(topics).or_insert_with(add_class));
             state.class_by_member.push(class);
             for set in [&mut state.members_by_load, &mut state.donors, &mut state.classes[class]] {
                 set.insert((0, index));

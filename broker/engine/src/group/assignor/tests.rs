@@ -2,6 +2,7 @@
 //! and the sticky assignor moves as few partitions as possible.
 
 use std::collections::BTreeSet;
+use std::rc::Rc;
 
 use proptest::prelude::*;
 use uuid::Uuid;
@@ -23,11 +24,11 @@ fn tp(topic_number: u128, partition: u32) -> TopicIdPartition {
     TopicIdPartition { topic: topic(topic_number), partition: PartitionIndex(partition) }
 }
 
-type MembersById = Vec<(MemberId, BTreeSet<TopicId>)>;
+type MembersById = Vec<(MemberId, Rc<BTreeSet<TopicId>>)>;
 type TargetAssignment = BTreeMap<TopicIdPartition, MemberId>;
 
 fn subscribers(count: u128, topics: &[u128]) -> MembersById {
-    (1..=count).map(|n| (member(n), topics.iter().map(|t| topic(*t)).collect())).collect()
+    (1..=count).map(|n| (member(n), Rc::new(topics.iter().map(|t| topic(*t)).collect()))).collect()
 }
 
 fn run(
@@ -55,7 +56,7 @@ fn range_colocates_equal_partition_numbers_across_topics() {
 #[test]
 fn round_robin_cycles_through_subscribers() {
     let mut members = subscribers(2, &[1, 2]);
-    members.push((member(3), BTreeSet::from([topic(2)])));
+    members.push((member(3), Rc::new([topic(2)].into())));
     let targets = run(Assignor::RoundRobin, &members, &[(1, 3), (2, 3)], &TargetAssignment::new());
     assert_eq!(partitions_of(&targets, 1), [(1, 0), (1, 2), (2, 2)]);
     assert_eq!(partitions_of(&targets, 2), [(1, 1), (2, 0)]);
@@ -74,7 +75,7 @@ fn sticky_spreads_every_topic_when_second_member_joins() {
 #[test]
 fn sticky_keeps_topic_with_sole_subscriber_and_balances_the_rest() {
     let members =
-        vec![(member(1), BTreeSet::from([topic(1), topic(2)])), (member(2), BTreeSet::from([topic(2)]))];
+        vec![(member(1), Rc::new([topic(1), topic(2)].into())), (member(2), Rc::new([topic(2)].into()))];
     let initial = run(Assignor::Sticky, &members[..1].to_vec(), &[(1, 4), (2, 4)], &TargetAssignment::new());
     let targets = run(Assignor::Sticky, &members, &[(1, 4), (2, 4)], &initial);
     assert_eq!(partitions_of(&targets, 1), [(1, 0), (1, 1), (1, 2), (1, 3)]);
@@ -130,7 +131,7 @@ fn sticky_cost_per_move_is_independent_of_group_size() {
     for (partitions, others) in [(200, 9), (2_000, 9), (2_000, 99)] {
         let mut members = subscribers(others + 1, &[1, 2]);
         for (n, (_, topics)) in (10..).zip(&mut members).skip(1).step_by(9) {
-            topics.insert(topic(n));
+            Rc::make_mut(topics).insert(topic(n));
         }
         let topics = (1..=150).map(|t| (topic(t), if t < 3 { partitions } else { 1 })).collect();
         let owners = (0..partitions).flat_map(|n| [tp(1, n), tp(2, n)]).map(|tp| (tp, member(1))).collect();
@@ -167,7 +168,7 @@ proptest! {
     #[test]
     fn sticky_matches_feature_level_1_reference((subscriptions, counts, owners) in any_group()) {
         let members: MembersById = (1..).zip(&subscriptions)
-            .map(|(n, topics)| (member(n), topics.iter().map(|t| topic(*t)).collect())).collect();
+            .map(|(n, topics)| (member(n), Rc::new(topics.iter().map(|t| topic(*t)).collect()))).collect();
         let topics = (0..).zip(counts).map(|(t, count)| (topic(t), count)).collect();
         let owners = owners.into_iter().map(|(t, n, owner)| (tp(t, n), member(owner))).collect();
         let input = AssignorInput { members: &members, topics: &topics, current_owners: &owners };
@@ -200,7 +201,7 @@ proptest! {
         assignor in prop::sample::select(vec![Assignor::Sticky, Assignor::Range, Assignor::RoundRobin]),
     ) {
         let members: MembersById = (1..).zip(&subscriptions)
-            .map(|(n, topics)| (member(n), topics.iter().map(|t| topic(*t)).collect())).collect();
+            .map(|(n, topics)| (member(n), Rc::new(topics.iter().map(|t| topic(*t)).collect()))).collect();
         let topics: Vec<(u128, u32)> = (0..).zip(counts).collect();
         let targets = run(assignor, &members, &topics, &TargetAssignment::new());
         for (t, count) in topics {

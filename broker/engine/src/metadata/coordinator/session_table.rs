@@ -99,8 +99,7 @@ impl SessionTable {
                 .entry(id.clone())
                 .or_insert_with(|| GroupSessions { group: Arc::default(), members: BTreeMap::new() });
             if !Arc::ptr_eq(&tracked.group, &entry.group) {
-                tracked.group = entry.group.clone();
-                tracked.sync_members(now);
+                tracked.sync_members(entry.group.clone(), now);
             }
         }
     }
@@ -161,12 +160,18 @@ impl SessionTable {
 }
 
 impl GroupSessions {
-    fn sync_members(&mut self, now: Duration) {
+    fn sync_members(&mut self, group: Arc<Group>, now: Duration) {
+        let before = std::mem::replace(&mut self.group, group);
         let group = &self.group;
-        self.members.retain(|id, _| group.members.contains_key(id));
-        for (id, member) in &group.members {
+        let changed = group.members.changes_since(&before.members).map(|change| *change.key);
+        // A rebalance starts the rejoin deadlines of the classic members without changing them.
+        for id in changed.chain(group.classic_members().map(|(id, _)| id)) {
+            let Some(member) = group.members.get(&id) else {
+                self.members.remove(&id);
+                continue;
+            };
             let timeout = Duration::from_millis(u64::from(member.session_timeout_ms));
-            let session = self.members.entry(*id).or_insert(MemberSession {
+            let session = self.members.entry(id).or_insert(MemberSession {
                 last_heartbeat: now,
                 timeout,
                 rejoin_deadline: None,

@@ -2,6 +2,7 @@
 //! scans everything for each move.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 
 use wire::ids::{MemberId, PartitionIndex, TopicId, TopicIdPartition};
 
@@ -32,7 +33,7 @@ pub(super) fn assign(input: &AssignorInput<'_>) -> BTreeMap<TopicIdPartition, Me
 /// Members indexed by load. Members with the same subscription form a class, so finding a topic's least
 /// loaded subscriber examines a few classes instead of all members.
 struct ReferenceStickyState<'a> {
-    members: &'a [(MemberId, BTreeSet<TopicId>)],
+    members: &'a [(MemberId, Rc<BTreeSet<TopicId>>)],
     member_indexes: BTreeMap<MemberId, usize>,
     assigned: Vec<BTreeMap<TopicId, BTreeSet<PartitionIndex>>>,
     loads: Vec<usize>,
@@ -59,7 +60,7 @@ impl<'a> ReferenceStickyState<'a> {
             state.member_indexes.insert(*member, index);
             let class = *class_by_topics.entry(topics).or_insert_with(|| {
                 state.classes.push(BTreeSet::new());
-                for topic in topics {
+                for topic in topics.iter() {
                     state.classes_by_topic.entry(*topic).or_default().push(state.classes.len() - 1);
                 }
                 state.classes.len() - 1

@@ -4,6 +4,7 @@
 //! topic that the group adds later follow the consumer's reset policy.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use wire::ids::{GroupId, MemberId, RaftGroupId, TopicIdPartition};
@@ -101,13 +102,13 @@ impl JoiningMembers {
     }
 }
 
-fn member_subscription(entry: &GroupWithOffsets, id: MemberId) -> Option<Subscription> {
+fn member_subscription(entry: &GroupWithOffsets, id: MemberId) -> Option<Arc<Subscription>> {
     if let Some(member) = entry.group.members.get(&id) {
         return Some(member.subscription.clone());
     }
     let classic = entry.classic.as_ref()?;
     let topics = member_topics(classic.members.get(&id)?.metadata(&classic.protocol))?;
-    Some(Subscription { topics: topics.into_iter().collect(), ..Subscription::default() })
+    Some(Arc::new(Subscription { topics: topics.into_iter().collect(), ..Subscription::default() }))
 }
 
 impl MetadataState {
@@ -127,10 +128,10 @@ impl MetadataState {
         // The first member to name a topic decides, and running members give the earlier start.
         members.ids.sort_by_key(|member| !members.running.contains(member));
         for member in members.ids {
-            let Subscription { topics, patterns } = member_subscription(entry, member).unwrap_or_default();
-            for name in topics {
+            let subscription = member_subscription(entry, member).unwrap_or_default();
+            for name in &subscription.topics {
                 // An operator or a mirror can set a group's offsets before it has members.
-                let was_subscribed = image.topic(&name).is_some_and(|topic| {
+                let was_subscribed = image.topic(name).is_some_and(|topic| {
                     entry.offsets.contains_key(&topic.id)
                         || members.running.contains(&member)
                             && members.time_ms.saturating_sub(topic.created_ms) < TOPIC_DISCOVERY_MS
@@ -140,12 +141,12 @@ impl MetadataState {
                     history.topics.entry(crc32c::crc32c(name.as_bytes())).or_insert(start);
                 }
             }
-            for pattern in patterns {
+            for pattern in &subscription.patterns {
                 if history.patterns.len() < MAX_PATTERNS {
                     let mut committed = entry.offsets.keys().filter_map(|topic| image.topic_by_id(*topic));
                     let was_subscribed =
                         len_before == 0 && committed.any(|topic| pattern.matches(&topic.name));
-                    history.patterns.entry(pattern).or_insert(if was_subscribed {
+                    history.patterns.entry(pattern.clone()).or_insert(if was_subscribed {
                         RaftGroupId(0)
                     } else {
                         now

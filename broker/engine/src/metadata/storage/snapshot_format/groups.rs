@@ -153,10 +153,9 @@ impl GroupsSnapshotDecoder {
     pub(super) fn decode_mixed_part(&mut self, envelope: Envelope<'_>) -> Result<(), MetadataDecodeError> {
         let (group, members): (GroupId, Vec<(MemberId, ClassicMembership)>) = envelope.decode()?;
         for (id, classic) in members {
-            let member = self.groups.get_mut(&group).and_then(|group| group.members.get_mut(&id));
-            let member =
-                member.ok_or(MetadataDecodeError::Inconsistent("unknown member of a mixed group"))?;
-            member.classic = Some(Arc::new(classic));
+            if !self.groups.get_mut(&group).is_some_and(|group| group.members.set_classic(id, classic)) {
+                return Err(MetadataDecodeError::Inconsistent("unknown member of a mixed group"));
+            }
         }
         Ok(())
     }
@@ -168,10 +167,9 @@ impl GroupsSnapshotDecoder {
     ) -> Result<(), MetadataDecodeError> {
         for (group, members) in envelope.decode::<Vec<(GroupId, Vec<MemberId>)>>()? {
             for id in members {
-                let member = self.groups.get_mut(&group).and_then(|group| group.members.get_mut(&id));
-                let member =
-                    member.ok_or(MetadataDecodeError::Inconsistent("unknown consumer protocol member"))?;
-                member.is_kafka_reader = true;
+                if !self.groups.get_mut(&group).is_some_and(|group| group.members.mark_kafka_reader(id)) {
+                    return Err(MetadataDecodeError::Inconsistent("unknown consumer protocol member"));
+                }
             }
         }
         Ok(())

@@ -174,7 +174,7 @@ fn largest_classic_and_mixed_groups_decode() {
         instance: None,
         client_id: name(0),
         host: name(0),
-        subscription: Subscription::default(),
+        subscription: Arc::new(Subscription::default()),
         assignor: None,
         session_timeout_ms: 1,
         join_epoch: epoch,
@@ -185,7 +185,7 @@ fn largest_classic_and_mixed_groups_decode() {
         classic: Some(Arc::new(ClassicMembership { details, generation: 1, epoch, is_revoking: false })),
     };
     let mixed = GroupWithOffsets::new(
-        Group { members: [(MEMBER, member)].into(), ..Group::default() },
+        Group { members: [(MEMBER, member)].into_iter().collect(), ..Group::default() },
         BTreeMap::new(),
     );
     let groups = [(GroupId(name(0)), classic), (GroupId(name(1)), mixed)].into();
