@@ -8,6 +8,7 @@
 )]
 
 mod broker_removal;
+mod broker_settings;
 mod combinations;
 mod command_line;
 mod dev;

@@ -23,10 +23,9 @@ calls! {
     describe_source(pb::DescribeSourceRequest { patterns, with_copied_ends })
         -> pb::DescribeSourceResponse within DEFAULT_METADATA_TIMEOUT {
         let source = api.mirrors.describe_source(&context, patterns, with_copied_ends).await?;
-        let names: Vec<String> = source.topics.iter().map(|listed| listed.topic.name.clone()).collect();
         pb::DescribeSourceResponse {
             cluster_id: source.cluster_id.to_string(),
-            brokers: cluster_status::brokers_to_proto(api.records.metadata(&context, &names)?.brokers),
+            brokers: cluster_status::brokers_to_proto(api.records.broker_metadata(&context)?.brokers),
             topics: source.topics.into_iter().map(topic_to_proto).collect(),
             restricted_patterns: source.restricted_patterns,
         }

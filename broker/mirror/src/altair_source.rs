@@ -124,7 +124,8 @@ impl AltairSource {
     /// Fails if `address` belongs to another cluster than `cluster_id`, or does not respond like a broker.
     pub(crate) async fn verify_address(&self, address: &str, cluster_id: &str) -> Result<(), ApiError> {
         let broker = self.client.pinned(address);
-        let response = broker.metadata(pb::GetMetadataRequest::default()).boxed().await;
+        // An empty list would request all topics, and no topic can have this name.
+        let response = broker.metadata(pb::GetMetadataRequest { topics: vec![".".to_owned()] }).boxed().await;
         let is_foreign = match response.map_err(ClientError::into_api) {
             Ok(metadata) => metadata.cluster_id != cluster_id,
             Err(error) => match error.code {

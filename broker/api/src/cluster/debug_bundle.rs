@@ -11,7 +11,7 @@ use crate::routing::describe_brokers::unknown_broker;
 use crate::{Api, BrokerSetting, Operation, ProcessSettingsAndLog, RequestContext};
 
 /// Diagnostic information about one broker.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct BrokerDebugInfo {
     /// The broker's `/health` response, as JSON.
     pub health: String,
@@ -41,7 +41,7 @@ impl Api {
         broker: BrokerId,
     ) -> BoxFuture<'_, Result<BrokerDebugInfo, ApiError>> {
         let admitted = self.access.admit(context, Operation::InspectBroker, &[CLUSTER_RESOURCE]);
-        self.access.run_admitted(admitted, self.inspect_local_or_remote(broker, context.deadline))
+        self.access.run_admitted(admitted, self.inspect_local_or_remote(broker, false, context.deadline))
     }
 
     /// Returns the settings of any broker, without secrets.
@@ -56,26 +56,31 @@ impl Api {
         let deadline = context.deadline;
         self.access.run_admitted(
             self.access.admit(context, Operation::DescribeBrokerSettings, &[CLUSTER_RESOURCE]),
-            async move { Ok(self.inspect_local_or_remote(broker, deadline).await?.settings) },
+            async move { Ok(self.inspect_local_or_remote(broker, true, deadline).await?.settings) },
         )
     }
 
     async fn inspect_local_or_remote(
         &self,
         broker: BrokerId,
+        settings_only: bool,
         deadline: Instant,
     ) -> Result<BrokerDebugInfo, ApiError> {
         if broker == self.access.broker_id {
-            return Ok(self.inspect_local().await);
+            return Ok(self.inspect_local(settings_only).await);
         }
         if self.access.deps().metadata.image().broker(broker).is_none() {
             return Err(unknown_broker(broker));
         }
-        self.request_inspection(broker, deadline).await
+        self.request_inspection(broker, settings_only, deadline).await
     }
 
-    pub(crate) async fn inspect_local(&self) -> BrokerDebugInfo {
+    /// With `settings_only`, omits the health and the metrics, which visit every replica, and the log.
+    pub(crate) async fn inspect_local(&self, settings_only: bool) -> BrokerDebugInfo {
         let process = self.0.process.get().cloned().unwrap_or_default();
+        if settings_only {
+            return BrokerDebugInfo { settings: process.settings, ..BrokerDebugInfo::default() };
+        }
         BrokerDebugInfo {
             health: self.health().await.to_json().to_string(),
             metrics: self.metrics_text().await,

@@ -56,7 +56,9 @@ pub(super) fn register(handlers: &mut PeerHandlers<Api>) {
         Ok(internal::HealthResponse { document: api.health().await.to_json().to_string() })
     });
     handlers.add(LOAD, |api, _| async move { Ok(load_to_proto(api.local_load(), api.access.broker_id)) });
-    handlers.add(INSPECT, |api, _| async move { Ok(inspection_to_proto(api.inspect_local().await)) });
+    handlers.add(INSPECT, |api, request| async move {
+        Ok(inspection_to_proto(api.inspect_local(request.settings_only).await))
+    });
     handlers.add(COMPACT, |api, request| async move {
         let partitions: Vec<_> = request.partitions.into_iter().map(PartitionIndex).collect();
         Ok(pb::CompactTopicResponse { partitions: api.compact_local(&request.name, &partitions).await? })
@@ -193,10 +195,13 @@ impl Api {
     pub(crate) async fn request_inspection(
         &self,
         broker: BrokerId,
+        settings_only: bool,
         deadline: Instant,
     ) -> Result<BrokerDebugInfo, ApiError> {
-        let response =
-            self.routing.call_peer(broker, INSPECT, &internal::InspectionRequest {}, deadline).await;
+        let response = self
+            .routing
+            .call_peer(broker, INSPECT, &internal::InspectionRequest { settings_only }, deadline)
+            .await;
         response.map(inspection_from_proto)
     }
 

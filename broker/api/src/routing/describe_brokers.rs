@@ -1,7 +1,6 @@
 //! Listing and describing brokers and the replicas that they host.
 
-use std::collections::BTreeMap;
-
+use disk::locked;
 use engine::metadata::image::{BrokerEntry, BrokerState, MetadataImage, Partition, Topic};
 use engine::raft::AdvertisedListeners;
 use uuid::Uuid;
@@ -74,34 +73,42 @@ impl RoutingLayer {
     /// All brokers in `image`, ordered by ID. A peer that is dead or has withdrawn is reported
     /// as fenced, even if the metadata does not say so yet.
     pub(crate) fn all_brokers(&self, image: &MetadataImage) -> Vec<BrokerDescription> {
-        let counts = BrokerReplicaCounts::from_image(image);
-        image.brokers.values().map(|entry| self.describe_with_liveness(image, &counts, entry)).collect()
+        image.brokers.values().map(|entry| self.describe_with_liveness(image, entry)).collect()
     }
 
     /// Like [`RoutingLayer::all_brokers`], for clients, which forget fenced brokers.
     pub(crate) fn brokers_for_clients(&self, image: &MetadataImage) -> Vec<BrokerDescription> {
-        let (counts, unusable) =
-            (BrokerReplicaCounts::from_image(image), self.listed_unusable_brokers(image));
+        let unusable = self.listed_unusable_brokers(image);
         let describe = |entry: &BrokerEntry| BrokerDescription {
             state: if unusable.contains(entry.id) { BrokerState::Fenced } else { entry.state() },
-            ..describe_entry(image, &counts, entry)
+            ..self.describe_entry(image, entry)
         };
         image.brokers.values().map(|entry| describe(entry)).collect()
     }
 
-    fn describe_with_liveness(
-        &self,
-        image: &MetadataImage,
-        counts: &BrokerReplicaCounts,
-        entry: &BrokerEntry,
-    ) -> BrokerDescription {
-        let mut description = describe_entry(image, counts, entry);
+    fn describe_with_liveness(&self, image: &MetadataImage, entry: &BrokerEntry) -> BrokerDescription {
+        let mut description = self.describe_entry(image, entry);
         if entry.id != self.access.broker_id
             && !self.access.deps().groups.peers().service_state(entry.id).serves_clients()
         {
             description.state = BrokerState::Fenced;
         }
         description
+    }
+
+    fn describe_entry(&self, image: &MetadataImage, broker: &BrokerEntry) -> BrokerDescription {
+        let (replicas, leaders) = locked(&self.replica_counts).get(image, broker.id);
+        BrokerDescription {
+            id: broker.id,
+            listeners: broker.listeners.clone(),
+            rack: broker.rack.clone(),
+            state: broker.state(),
+            incarnation: broker.incarnation,
+            version: broker.version.clone(),
+            replicas,
+            leaders,
+            metadata_role: metadata_role(image, broker.id),
+        }
     }
 
     /// True if any broker advertises this host name to clients.
@@ -148,11 +155,7 @@ impl RoutingLayer {
                 }
             }
         }
-        Ok(BrokerWithHostedPartitions {
-            broker: self.describe_with_liveness(&image, &BrokerReplicaCounts::from_image(&image), entry),
-            leads,
-            follows,
-        })
+        Ok(BrokerWithHostedPartitions { broker: self.describe_with_liveness(&image, entry), leads, follows })
     }
 }
 
@@ -179,25 +182,6 @@ pub(crate) fn needs_recovery(image: &MetadataImage, partition: &Partition) -> bo
     intact.count() <= partition.replicas.len() / 2
 }
 
-fn describe_entry(
-    image: &MetadataImage,
-    counts: &BrokerReplicaCounts,
-    broker: &BrokerEntry,
-) -> BrokerDescription {
-    let (replicas, leaders) = counts.0.get(&broker.id).copied().unwrap_or_default();
-    BrokerDescription {
-        id: broker.id,
-        listeners: broker.listeners.clone(),
-        rack: broker.rack.clone(),
-        state: broker.state(),
-        incarnation: broker.incarnation,
-        version: broker.version.clone(),
-        replicas,
-        leaders,
-        metadata_role: metadata_role(image, broker.id),
-    }
-}
-
 /// A broker with a new disk is a voter only once its lost replica has left the voters. Until then, the metadata group
 /// tolerates one failure less.
 fn metadata_role(image: &MetadataImage, broker: BrokerId) -> MetadataRole {
@@ -210,24 +194,6 @@ fn metadata_role(image: &MetadataImage, broker: BrokerId) -> MetadataRole {
         MetadataRole::Learner
     } else {
         MetadataRole::None
-    }
-}
-
-/// The number of replicas and of partition leaders on each broker.
-struct BrokerReplicaCounts(BTreeMap<BrokerId, (u32, u32)>);
-
-impl BrokerReplicaCounts {
-    fn from_image(image: &MetadataImage) -> Self {
-        let mut counts = BTreeMap::new();
-        for partition in image.live_topics().flat_map(|topic| &topic.partitions) {
-            for broker in partition.brokers() {
-                counts.entry(broker).or_insert((0, 0)).0 += 1;
-            }
-            if let Some(leader) = partition.leader_broker() {
-                counts.entry(leader).or_insert((0, 0)).1 += 1;
-            }
-        }
-        Self(counts)
     }
 }
 

@@ -1,5 +1,6 @@
 //! The routing layer: locates topics, partitions and their leaders, and forwards requests to other brokers.
 
+mod broker_replica_counts;
 pub(crate) mod describe_brokers;
 mod forwarding_budget;
 pub(crate) mod peer_rpc;
@@ -24,12 +25,14 @@ pub struct RoutingLayer {
     last_redirect: Arc<Mutex<Option<Instant>>>,
     /// Each open Kafka connection holds a weak reference.
     kafka_connections: Arc<()>,
+    replica_counts: Arc<Mutex<broker_replica_counts::BrokerReplicaCounts>>,
 }
 
 impl RoutingLayer {
     pub(crate) fn new(access: AccessLayer) -> Self {
         Self {
             access,
+            replica_counts: Arc::default(),
             forwarding_budget: Arc::new(ForwardingBudget::new()),
             last_redirect: Arc::default(),
             kafka_connections: Arc::default(),

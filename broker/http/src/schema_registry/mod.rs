@@ -66,7 +66,7 @@ pub(super) fn routes(api: &Api, max_body_bytes: u64) -> Vec<Route> {
 /// Returns the cluster id as Kafka clients see it. An import recognizes Altair by the registry's name.
 async fn cluster_id(req: RestRequest) -> Result<Value, HttpProblem> {
     let id =
-        BASE64_URL_SAFE_NO_PAD.encode(req.api.records.metadata(&req.context, &[])?.cluster_id.as_bytes());
+        BASE64_URL_SAFE_NO_PAD.encode(req.api.records.broker_metadata(&req.context)?.cluster_id.as_bytes());
     Ok(json!({"scope": {"path": [], "clusters": {"kafka-cluster": id, "schema-registry-cluster": "altair"}}}))
 }
 

@@ -55,7 +55,7 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Resul
         let message = format!("unknown endpoint type {}", request.endpoint_type);
         return Err(error_response(UNSUPPORTED_ENDPOINT_TYPE, Some(message)));
     }
-    let cluster = call.api.records.metadata(&call.context, &[]);
+    let cluster = call.api.records.broker_metadata(&call.context);
     let cluster = cluster.map_err(|error| {
         error_response(error_code_mapping::kafka_code(&error), error_code_mapping::client_message(&error))
     })?;

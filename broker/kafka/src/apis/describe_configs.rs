@@ -114,7 +114,7 @@ pub(super) fn find_broker(
     if name.is_empty() {
         return Ok(None);
     }
-    let cluster = call.api.records.metadata(&call.context, &[])?;
+    let cluster = call.api.records.broker_metadata(&call.context)?;
     let found = cluster.brokers.into_iter().find(|broker| name.parse::<u32>() == Ok(broker.id.0));
     found
         .map(Some)

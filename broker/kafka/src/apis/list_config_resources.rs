@@ -35,7 +35,11 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Resul
         _ if request.resource_types.is_empty() => vec![TOPIC, BROKER, GROUP],
         _ => deduplicate(request.resource_types),
     };
-    let cluster = call.api.records.metadata(&call.context, &[]).map_err(to_response)?;
+    let cluster = match types.contains(&TOPIC) {
+        true => call.api.records.metadata(&call.context, &[]),
+        false => call.api.records.broker_metadata(&call.context),
+    };
+    let cluster = cluster.map_err(to_response)?;
     let mut config_resources = Vec::new();
     for resource_type in types {
         let names: Vec<String> = match resource_type {

@@ -71,7 +71,7 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Resul
         Some(topics) if topics.is_empty() && call.version == 0 => None,
         requested => requested,
     };
-    let no_topics_requested = requested.as_ref().is_some_and(Vec::is_empty);
+    let wants_all_topics = requested.is_none();
     let ids: Vec<TopicId> =
         deduplicate(requested.iter().flatten().filter_map(|topic| requested_id(&call, topic)).collect());
     let error_response =
@@ -98,10 +98,11 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Resul
     );
     names.sort_unstable();
     names.dedup();
-    let mut cluster = call.api.records.metadata(&call.context, &names).map_err(error_response)?;
-    if no_topics_requested || (names.is_empty() && !unknown.is_empty()) {
-        cluster.topics.clear();
-    }
+    let cluster = match names.is_empty() && !wants_all_topics {
+        true => call.api.records.broker_metadata(&call.context),
+        false => call.api.records.metadata(&call.context, &names),
+    };
+    let mut cluster = cluster.map_err(error_response)?;
     let may_create = call.settings.auto_create && request.allow_auto_topic_creation;
     if may_create && create_missing_topics(&call, &cluster).await {
         cluster = call.api.records.metadata(&call.context, &names).unwrap_or(cluster);

@@ -162,7 +162,9 @@ async fn choose_cluster(
     });
     // The target may use the same URL. It can be the source only of a topic that gets a new name.
     if ids.len() > 1 && options.rename.is_none() {
-        let metadata = target.client.admin().metadata(Vec::new()).await.map_err(ClientError::into_api)?;
+        // An empty list would request all topics, and no topic can have this name.
+        let metadata =
+            target.client.admin().metadata(vec![".".to_owned()]).await.map_err(ClientError::into_api)?;
         ids.retain(|id| *id != metadata.cluster_id);
     }
     let location = store.location();
