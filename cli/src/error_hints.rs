@@ -28,6 +28,8 @@ pub(crate) struct ErrorHintContext {
     topic_permission: Option<&'static str>,
     /// The arguments of `topic undelete`, if that is the command.
     undelete: Option<TopicUndeleteArgs>,
+    /// True if the command is `topic purge`.
+    is_purge: bool,
     /// True if the command reads remote storage, to which the other backup commands do not apply.
     is_tiered_restore: bool,
 }
@@ -101,6 +103,7 @@ impl ErrorHintContext {
             unknown_outcome_command: unknown_outcome_command(command),
             topic_permission,
             undelete,
+            is_purge: matches!(command, Command::Topic(TopicCommand::Purge(_))),
             is_tiered_restore: matches!(command, Command::Backup(BackupCommand::RestoreTiered(_))),
         }
     }
@@ -144,11 +147,13 @@ impl ErrorHintContext {
 }
 
 impl ErrorHintContext {
-    /// Returns the command to suggest if `topic undelete` fails with `code`.
+    /// Returns the command to suggest if `topic undelete` or `topic purge` fails with `code`.
     fn undelete_command(&self, code: ErrorCode) -> Option<String> {
+        if code == ErrorCode::UnknownTopic && (self.is_purge || self.undelete.is_some()) {
+            return Some("altair-cli topic list --deleted".to_owned());
+        }
         let undelete = self.undelete.as_ref()?;
         match code {
-            ErrorCode::UnknownTopic => Some("altair-cli topic list --deleted".to_owned()),
             ErrorCode::TopicExists if undelete.new_name.is_none() => {
                 let id = undelete.id.iter().filter_map(|id| shell_quote(id)).map(|id| format!(" --id {id}"));
                 Some(format!("altair-cli topic undelete <topic> --as <topic>-old{}", id.collect::<String>()))
@@ -166,6 +171,7 @@ fn unknown_outcome_command(command: &Command) -> Option<&'static str> {
             | TopicCommand::Delete { .. }
             | TopicCommand::Undelete(_),
         ) => Some("altair-cli topic list"),
+        Command::Topic(TopicCommand::Purge(_)) => Some("altair-cli topic list --deleted"),
         Command::Sub(SubscriptionCommand::Create(_) | SubscriptionCommand::RotateSecret { .. }) => {
             Some("altair-cli sub rotate-secret <group>")
         }

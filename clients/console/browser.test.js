@@ -84,6 +84,16 @@ test("a topic can be relabeled, unprotected, deleted and restored", testOptions,
   await page.getByRole("button", { name: "Restore topic" }).click();
   await page.getByRole("heading", { name: "cakes.old" }).waitFor();
   await page.getByRole("link", { name: "team=bakery" }).waitFor();
+
+  await page.getByRole("button", { name: "Delete topic…" }).click();
+  await page.getByLabel("Type the topic name to confirm").fill("cakes.old");
+  await page.getByRole("button", { name: "Delete topic", exact: true }).click();
+  await page.getByRole("link", { name: "Deleted topics" }).click();
+  const deleted = page.getByRole("row", { name: /cakes.old/ });
+  await deleted.getByRole("button", { name: "Purge…" }).click();
+  await page.getByLabel("Type the topic name to confirm").fill("cakes.old");
+  await page.getByRole("button", { name: "Purge topic" }).click();
+  await deleted.waitFor({ state: "detached" });
 });
 
 test(

@@ -183,8 +183,8 @@ pub use schemas::{
 pub use topics::quarantined_segments::{QuarantinedChunk, QuarantinedSegment};
 pub use topics::{
     CreateOrUpdateTopicResult, CreateTopicRequest, DeleteTopicRequest, DeletedTopicDescription,
-    DescribeTopicResult, PartitionDescription, TopicDeletionResult, TopicDescription, TopicLayer,
-    TopicWatcher, UndeleteTopicRequest, UpdateTopicRequest,
+    DescribeTopicResult, PartitionDescription, PurgeTopicRequest, TopicDeletionResult, TopicDescription,
+    TopicLayer, TopicWatcher, UndeleteTopicRequest, UpdateTopicRequest,
 };
 pub use transactions::TransactionLayer;
 pub use transactions::describe::{TransactionDescription, TransactionSelection};

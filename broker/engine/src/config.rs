@@ -243,7 +243,8 @@ section! {
         /// scripts that name the brokers of another cluster.
         pub ignore_replica_assignments: bool as BoolSetting [AllowedRange::Any] = false;
         /// How long a deleted topic's data stays on disk. The data is removed immediately if free disk space
-        /// is less than twice the minimum set by `storage.reject_free_bytes`, unless the deletion preceded a recovery.
+        /// is less than twice the minimum set by `storage.reject_free_bytes`, or if other topics need its replicas
+        /// (`limits.replicas`), unless the deletion preceded a recovery.
         pub delete_retention_ms: u64 as MillisSetting [AllowedRange::Any] = HOUR;
     }
 }

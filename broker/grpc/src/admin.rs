@@ -14,7 +14,8 @@ use super::request_context::request_context;
 use super::shared_service_impl::calls;
 use api::{
     DEFAULT_METADATA_TIMEOUT, DeleteTopicRequest, DescribePartitionsRequest, DiagnosisSubject,
-    KEY_ROTATION_TIMEOUT, RecoverClusterRequest, RecoverPartitionRequest, UndeleteTopicRequest,
+    KEY_ROTATION_TIMEOUT, PurgeTopicRequest, RecoverClusterRequest, RecoverPartitionRequest,
+    UndeleteTopicRequest,
 };
 
 /// Maximum time that topic creation may wait for partition leaders to be elected.
@@ -36,6 +37,13 @@ calls! {
         let request = UndeleteTopicRequest { name, id, new_name: non_empty(new_name), dry_run };
         let topic = api.topics.undelete_topic(&context, request).await?;
         pb::UndeleteTopicResponse { topic: Some(topics::topic(topic)) }
+    }
+    purge_topic(pb::PurgeTopicRequest as request) -> pb::PurgeTopicResponse within DEFAULT_METADATA_TIMEOUT {
+        let id = non_empty(request.topic_id).map(|id| topics::parse_id(&id)).transpose()?;
+        let request = PurgeTopicRequest { name: request.name, id, dry_run: request.dry_run };
+        let mut response = pb::PurgeTopicResponse::default();
+        response.topic_ids = api.topics.purge_topic(&context, request).await?.iter().map(ToString::to_string).collect();
+        response
     }
     list_deleted_topics(pb::ListDeletedTopicsRequest) -> pb::ListDeletedTopicsResponse within DEFAULT_METADATA_TIMEOUT {
         let topics = api.topics.deleted_topics(&context)?.into_iter().map(topics::deleted_topic).collect();

@@ -21,7 +21,7 @@ export function deletedTopicsPage(page) {
     h(
       "p",
       { class: "muted" },
-      "Restoring a topic also restores its records and committed offsets. A deleted topic is purged when the time to restore it runs out, or earlier if a disk is nearly full.",
+      "Restoring a topic also restores its records and committed offsets. A deleted topic is purged when the time to restore it runs out, or earlier if a disk is nearly full or other topics need its replicas.",
     ),
     list,
   );
@@ -61,7 +61,12 @@ function deletedTopicTable(topics, refresh) {
         formatAgo(topic.deleted_ms),
         topic.remaining_ms > 0 ? formatDuration(topic.remaining_ms) : "none",
         { content: topic.topic_id, className: "muted" },
-        permissionButtons("topic", topic.name)("create", "Restore…", () => openRestoreDialog(topic, refresh)),
+        h(
+          "div",
+          { class: "actions" },
+          permissionButtons("topic", topic.name)("create", "Restore…", () => openRestoreDialog(topic, refresh)),
+          permissionButtons("topic", topic.name)("delete", "Purge…", () => openPurgeDialog(topic, refresh)),
+        ),
       ],
     })),
   );
@@ -102,6 +107,32 @@ function openRestoreDialog(topic, refresh) {
       const restored = await apiRequest("POST", restoreUrl(values));
       refresh();
       location.hash = pageUrl(["topics", restored.name]);
+    },
+  });
+}
+
+/**
+ * @param {DeletedTopic} topic
+ * @param {() => void} refresh
+ */
+function openPurgeDialog(topic, refresh) {
+  const url = apiUrl(["deleted-topics", topic.name], { id: topic.topic_id });
+  openDialog({
+    title: `Purge ${topic.name}?`,
+    submitLabel: "Purge topic",
+    isDestructive: true,
+    content: [
+      h("p", null, "The records and committed offsets of this deleted topic are removed. You cannot undo this."),
+      formField(
+        "Type the topic name to confirm",
+        h("input", { name: "confirmation", spellcheck: "false", autocomplete: "off", autocapitalize: "off" }),
+      ),
+    ],
+    commands: () => [cliCommand("topic purge", topic.name, ["--id", topic.topic_id]), curlCommand("DELETE", url)],
+    onSubmit: async (values) => {
+      if (values.confirmation !== topic.name) throw new Error("the name that you typed does not match the topic name");
+      await apiRequest("DELETE", url);
+      refresh();
     },
   });
 }

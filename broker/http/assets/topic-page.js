@@ -587,7 +587,7 @@ function openDeleteTopicDialog(topic) {
       h(
         "p",
         null,
-        `The topic's records (${formatRecordCount(topic)}) become unavailable to all consumers. You can restore the topic for a limited time, unless a disk runs low on space.`,
+        `The topic's records (${formatRecordCount(topic)}) become unavailable to all consumers. You can restore the topic for a limited time, unless its disk space or its replicas are needed.`,
       ),
       isTiered(topic) &&
         h("p", null, `After that, its data is also deleted from remote storage (${formatTopicSize(topic)}).`),

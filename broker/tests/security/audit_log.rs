@@ -91,6 +91,15 @@ async fn change_is_audited_with_old_and_new_state_before_response() {
         UpdateTopicRequest { name: "orders".into(), labels, protected: Some(true), ..Default::default() };
     api.topics.update_topic(&carol, update).await.unwrap();
 
+    let create = api::CreateTopicRequest { name: "old".into(), ..Default::default() };
+    api.topics.create_topic(&carol, create).await.unwrap();
+    let delete = DeleteTopicRequest { name: "old".into(), dry_run: false };
+    let deleted = api.topics.delete_topic(&carol, delete).await.unwrap();
+    for dry_run in [true, false] {
+        let request = api::PurgeTopicRequest { name: "old".into(), id: None, dry_run };
+        api.topics.purge_topic(&carol, request).await.unwrap();
+    }
+
     let entries = read_audit_log(api).await;
     let actual: Vec<(&str, &str)> = entries
         .iter()
@@ -103,6 +112,9 @@ async fn change_is_audited_with_old_and_new_state_before_response() {
         ("delete_topic", "orders"),
         ("undelete_topic", "orders"),
         ("update_topic", "orders"),
+        ("create_topic", "old"),
+        ("delete_topic", "old"),
+        ("purge_topic", "old"),
     ];
     assert_eq!(actual, expected);
     let entry_for = |operation: &str| entries.iter().find(|entry| entry["operation"] == operation).unwrap();
@@ -114,6 +126,7 @@ async fn change_is_audited_with_old_and_new_state_before_response() {
         entry_for("delete_topic")["after"].is_null()
             && entry_for("delete_topic")["before"]["partitions"] == 2
     );
+    assert_eq!(entry_for("purge_topic")["before"]["deleted_topic_ids"][0], deleted.id.to_string());
     assert_eq!(entry_for("put_user")["after"]["roles"][0], "ops");
     let updated = &entry_for("update_topic")["after"];
     assert!(updated["protected"] == true && updated["labels"]["team"] == "shop", "{updated}");

@@ -234,6 +234,10 @@ pub async fn call_operation(
             let request = UndeleteTopicRequest { name: TOPIC.into(), dry_run: true, ..Default::default() };
             api.topics.undelete_topic(context, request).await.map(drop)
         }
+        Operation::PurgeTopic => {
+            let request = api::PurgeTopicRequest { name: TOPIC.into(), id: None, dry_run: true };
+            api.topics.purge_topic(context, request).await.map(drop)
+        }
         Operation::ListDeletedTopics => api.topics.deleted_topics(context).map(drop),
         Operation::DescribeTopics => {
             let topics = api.topics.describe_topics(context, &[TOPIC.to_owned()])?;

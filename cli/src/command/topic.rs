@@ -1,8 +1,9 @@
-//! The `topic` command: create, list, describe, update, compact, delete and undelete.
+//! The `topic` command: create, list, describe, update, compact, delete, undelete and purge.
 
 pub(crate) mod args;
 mod data_loss_confirmation;
 mod output_format;
+mod purge;
 mod tiered_partitions;
 mod undelete;
 
@@ -46,6 +47,7 @@ pub(crate) async fn run(context: &CommandContext, command: TopicCommand) -> Resu
         TopicCommand::Update(args) => update(context, args).await,
         TopicCommand::Compact { names } => compact(context, &names).await,
         TopicCommand::Undelete(args) => undelete::undelete(context, &args).await,
+        TopicCommand::Purge(args) => purge::purge(context, &args).await,
         TopicCommand::Delete { names, yes, dry_run } => delete(context, &names, yes, dry_run).await,
     }
 }

@@ -24,6 +24,8 @@ calls! {
     Admin, admin:
     /// Lists the deleted topics that can still be restored.
     list_deleted_topics(ListDeletedTopicsRequest) -> ListDeletedTopicsResponse, Always;
+    /// Permanently removes the deleted topics that have a name, or one of them. Older broker versions do not support this RPC.
+    purge_topic(PurgeTopicRequest) -> PurgeTopicResponse, IfDefinite;
     /// Compacts a topic immediately, without waiting for the minimum dirty ratio.
     compact_topic(CompactTopicRequest) -> CompactTopicResponse, Idempotent;
     /// Describes the named topics, or all topics if the list is empty.

@@ -193,7 +193,8 @@ response_types! {
         topic: TopicDescription = deleted.topic.unwrap_or_default().into(),
         /// When the topic was deleted, as Unix time in milliseconds.
         deleted_ms: i64 = deleted.deleted_ms,
-        /// The time remaining until its records are purged. They are purged earlier if a disk is nearly full.
+        /// The time remaining until its records are purged. They are purged earlier if their disk space or
+        /// their replicas are needed.
         left: Duration = Duration::from_millis(deleted.left_ms),
     }
 

@@ -119,6 +119,7 @@ causes! {
     WrongClock: "wrong-clock", Threatens, "A broker's clock is wrong or has jumped, so the broker suspends time-based retention.";
     DiskLow: "disk-low", Threatens, "A broker's disk is almost full.";
     TaskFailing: "task-failing", Threatens, "A background task, such as compaction, keeps failing.";
+    CompactionBehind: "compaction-behind", Threatens, "Compaction on a broker does not keep up with the writes, so old values fill its disk.";
     CatchUpStalled: "catch-up-stalled", Threatens, "A new or lagging replica copies records from its leader, but its lag does not shrink.";
     UnderReplicated: "under-replicated", Threatens, "Replicas on running brokers are not in sync.";
     CatchingUp: "catching-up", Threatens, "A broker is copying the records that its out-of-sync replicas lack.";

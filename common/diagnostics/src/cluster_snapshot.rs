@@ -166,6 +166,8 @@ facts! {
         bytes_in: Option<u64>,
         /// The number of replicas that the broker hosts and its limit, if it is near or above that limit.
         replicas_near_limit: Option<(u64, u64)>,
+        /// The number of replicas that belong to deleted topics, and that the broker keeps after a recovery.
+        kept_deleted_replicas: u64,
     }
 
     /// The disk usage of a broker.

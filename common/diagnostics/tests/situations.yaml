@@ -315,6 +315,11 @@
   says: ["broker 1 hosts 9 replicas, and its limit is 10"]
   facts: { brokers: { 1: { replicas_near_limit: [9, 10] } } }
 
+- explain: cluster
+  expect: replica-limit
+  says: ["deleted topics that are kept after a recovery hold 4 of them"]
+  facts: { brokers: { 1: { replicas_near_limit: [9, 10], kept_deleted_replicas: 4 } } }
+
 - explain: queue mail
   expect: nobody-reads
   facts: { queues: { mail: { open: 900, oldest_ms: 90000 } } }
@@ -897,6 +902,7 @@
 - { explain: cluster, expect: quarantine-large, facts: { conditions: [{ kind: quarantine-large, level: degraded, message: m }] } }
 - { explain: cluster, expect: disk-failing, facts: { conditions: [{ kind: disk-failing, level: degraded, message: m }] } }
 - { explain: cluster, expect: size-limit, facts: { conditions: [{ kind: size-limit, level: degraded, message: m }] } }
+- { explain: cluster, expect: compaction-behind, facts: { conditions: [{ kind: compaction-behind, level: degraded, message: m }] } }
 - { explain: cluster, expect: task-failing, facts: { conditions: [{ kind: task-failing, level: degraded, message: m }] } }
 - { explain: cluster, expect: broker-not-ready, facts: { conditions: [{ kind: broker-not-ready, level: degraded, message: m }] } }
 - { explain: cluster, expect: peer-connection, facts: { conditions: [{ kind: peer-connection, level: degraded, message: m }] } }

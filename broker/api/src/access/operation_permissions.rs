@@ -77,6 +77,8 @@ operations! {
     DeleteTopic: Delete Topic,
     /// Restore a deleted topic.
     UndeleteTopic: Create Topic,
+    /// Permanently remove a deleted topic.
+    PurgeTopic: Delete Topic,
     /// List deleted topics.
     ListDeletedTopics: Describe Topic,
     /// Change a topic's settings or add partitions.
@@ -455,6 +457,7 @@ impl Operation {
             Self::CreateTopic
                 | Self::DeleteTopic
                 | Self::UndeleteTopic
+                | Self::PurgeTopic
                 | Self::UpdateTopic
                 | Self::CreateQueue
                 | Self::CreatePausedQueue
@@ -490,6 +493,7 @@ impl Operation {
                     | Self::ValidateResources
                     | Self::UpdateTopic
                     | Self::DeleteTopic
+                    | Self::PurgeTopic
                     | Self::DeleteOffsets
                     | Self::ResetOffsets
                     | Self::UpdateQueue

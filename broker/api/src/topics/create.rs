@@ -7,7 +7,7 @@ use engine::metadata::command_error::MetadataCommandError;
 use engine::metadata::feature_level;
 use engine::metadata::image::MetadataImage;
 use engine::metadata::placement::eligible_brokers;
-use engine::metadata::replica_limit::ReplicaCountsByBroker;
+use engine::metadata::replica_limit::{ReplicaCountsByBroker, limit_error};
 use engine::metadata::state::remote_storage::apply_tiering_settings;
 use engine::metadata::state::topics::check_cleanup_policy;
 use engine::metadata::topic::attributes::TopicAttributes;
@@ -198,15 +198,13 @@ impl TopicLayer {
     }
 }
 
-/// Checks for a dry run that the brokers can host `added` more partitions. The state machine checks real changes.
-pub(crate) fn check_replica_limit(
-    image: &MetadataImage,
-    added: u32,
-    rf: u32,
-) -> Result<(), MetadataCommandError> {
+/// Checks for a dry run that the brokers can host `added` more partitions, if necessary by purging deleted topics. The state
+/// machine checks real changes.
+pub(crate) fn check_replica_limit(image: &MetadataImage, added: u32, rf: u32) -> Result<(), ApiError> {
     let eligible: Vec<_> =
         eligible_brokers::candidate_brokers(image, rf).iter().map(|broker| broker.id).collect();
-    ReplicaCountsByBroker::new(image).check_total(&eligible, added, rf)
+    let counts = ReplicaCountsByBroker::without_purgeable(image);
+    counts.check_total(&eligible, added, rf).map_err(|error| limit_error(image, error))
 }
 
 pub(super) fn not_yet_visible_error(name: &str) -> ApiError {

@@ -123,7 +123,7 @@ impl TopicLayer {
                 let message =
                     format!("the internal topic for {purpose} could not be created: {}", error.message);
                 Err(ApiError { message, ..error }
-                    .hint("delete unused topics, add brokers, or raise limits.replicas"))
+                    .hint("delete or purge unused topics, add brokers, or raise limits.replicas"))
             }
             result => result.map(drop),
         }

@@ -13,6 +13,7 @@ pub(crate) mod key_placement;
 mod layer;
 mod leader_wait;
 mod plan_copy;
+mod purge;
 pub(crate) mod quarantined_segments;
 pub(crate) mod read_only_checks;
 mod remote_descriptions;
@@ -31,6 +32,7 @@ pub use describe::{DescribeTopicResult, PartitionDescription, TopicDescription, 
 pub(crate) use feature_level_checks::COMPACTION_UNSUPPORTED;
 pub(crate) use internal_topics::reject_internal_topic;
 pub use layer::TopicLayer;
+pub use purge::PurgeTopicRequest;
 pub use request_types::{
     CreateOrUpdateTopicResult, CreateTopicRequest, DeleteTopicRequest, TopicDeletionResult,
     UpdateTopicRequest,

@@ -21,7 +21,7 @@ pub struct DeletedTopicDescription {
     pub topic: TopicDescription,
     /// When the topic was deleted, in Unix milliseconds.
     pub deleted_ms: i64,
-    /// When the data will be purged, in Unix milliseconds. It is purged earlier if a disk runs low on space.
+    /// When the data will be purged, in Unix milliseconds. It is purged earlier if its disk space or its replicas are needed.
     pub purge_at_ms: i64,
     /// The time remaining until the purge.
     pub remaining_ms: u64,
@@ -47,17 +47,15 @@ impl TopicLayer {
     /// Only the errors common to all requests.
     pub fn deleted_topics(&self, context: &RequestContext) -> Result<Vec<DeletedTopicDescription>, ApiError> {
         self.access.admit(context, Operation::ListDeletedTopics, &[])?;
-        let mut topics = self.all_deleted_topics();
-        topics.retain(|deleted| self.access.may_describe(context, ResourceKind::Topic, &deleted.topic.name));
-        Ok(topics)
+        Ok(self.describe_deleted_topics(|name| self.access.may_describe(context, ResourceKind::Topic, name)))
     }
 
-    fn all_deleted_topics(&self) -> Vec<DeletedTopicDescription> {
+    fn describe_deleted_topics(&self, is_selected: impl Fn(&str) -> bool) -> Vec<DeletedTopicDescription> {
         let retention_ms =
             i64::try_from(self.access.deps().config.topics.delete_retention_ms).unwrap_or(i64::MAX);
         let (image, now_ms) = (self.access.deps().metadata.image(), self.access.now_ms());
         let described = image.topics.values().filter_map(|topic| {
-            let deleted_ms = topic.deleted_ms?;
+            let deleted_ms = topic.deleted_ms.filter(|_| is_selected(&topic.name))?;
             let purge_at_ms = deleted_ms.saturating_add(retention_ms);
             let remaining_ms = u64::try_from(purge_at_ms.saturating_sub(now_ms)).unwrap_or(0);
             Some(DeletedTopicDescription { topic: (&**topic).into(), deleted_ms, purge_at_ms, remaining_ms })
@@ -109,7 +107,7 @@ impl TopicLayer {
             };
             self.access.require_feature_level(required_level, unsupported, deadline).await?;
             let image = self.access.deps().metadata.image();
-            let topic = self.find_deleted_topic(&image, &name, id)?;
+            let topic = self.find_deleted_topics(&image, &name, id, "undelete")?.swap_remove(0);
             let id = topic.id.ok_or_else(|| not_yet_visible_error(&name))?;
             let target_name = new_name.as_ref().unwrap_or(&name);
             if image.topic(target_name).is_some() {
@@ -132,24 +130,22 @@ impl TopicLayer {
         })
     }
 
-    /// Finds the deleted topic with this name and id or, without an id, the most recently deleted topic with
-    /// this name.
-    fn find_deleted_topic(
+    /// Finds the deleted topics with this name, and this id if one is given, most recently deleted first. If there is none,
+    /// the error names the caller's `action`.
+    pub(super) fn find_deleted_topics(
         &self,
         image: &MetadataImage,
         name: &str,
         id: Option<TopicId>,
-    ) -> Result<TopicDescription, ApiError> {
-        let mut candidates: Vec<TopicDescription> = self
-            .all_deleted_topics()
-            .into_iter()
-            .map(|deleted| deleted.topic)
-            .filter(|topic| topic.name == name)
-            .collect();
+        action: &str,
+    ) -> Result<Vec<TopicDescription>, ApiError> {
+        let deleted = self.describe_deleted_topics(|other| other == name);
+        let mut candidates: Vec<TopicDescription> =
+            deleted.into_iter().map(|deleted| deleted.topic).collect();
         let name_matches = candidates.len();
         candidates.retain(|topic| id.is_none_or(|id| topic.id == Some(id)));
-        if let Some(topic) = candidates.into_iter().next() {
-            return Ok(topic);
+        if !candidates.is_empty() {
+            return Ok(candidates);
         }
         let reason = match id {
             Some(id) if name_matches > 0 => {
@@ -158,8 +154,8 @@ impl TopicLayer {
             _ if image.topic(name).is_some() => "a topic with this name exists and is not deleted".to_owned(),
             _ => "the topic's data was already purged, or the topic never existed".to_owned(),
         };
-        Err(ApiError::new(ErrorCode::UnknownTopic, format!("there is no deleted topic {name:?} to undelete"))
+        Err(ApiError::new(ErrorCode::UnknownTopic, format!("there is no deleted topic {name:?} to {action}"))
             .reason(reason)
-            .hint("list the deleted topics to see which can be undeleted"))
+            .hint(format!("list the deleted topics to see which you can {action}")))
     }
 }

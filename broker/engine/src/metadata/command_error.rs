@@ -310,8 +310,7 @@ impl From<MetadataCommandError> for ApiError {
                 .hint("use 1 to 249 characters from a-z A-Z 0-9 . _ -"),
             MetadataCommandError::InvalidPartitionCount { .. } => with_code(ErrorCode::InvalidPartitionCount),
             MetadataCommandError::ReplicaLimit { .. } => with_code(ErrorCode::InvalidPartitionCount)
-                .reason("the default limit depends on the broker's memory and open file limit; replicas of \
-                     deleted topics count until they are purged")
+                .reason("the default limit depends on the broker's memory and open file limit")
                 .hint("use fewer partitions or replicas, delete unused topics, add brokers, or raise limits.replicas together with the brokers' memory and open file limit"),
             MetadataCommandError::InvalidReplicationFactor { .. } => {
                 with_code(ErrorCode::InvalidReplicationFactor).hint("use a replication factor of 1, 3 or 5")

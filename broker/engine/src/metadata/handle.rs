@@ -54,6 +54,7 @@ use crate::runtime::Env;
 mod classic_requests;
 mod consumer_group_requests;
 mod file_repair;
+mod replica_reclaim;
 
 /// After this long without a metadata quorum, a new leader is not expected soon. This plus
 /// [`QUORUM_CHECK_INTERVAL`] is shorter than the time that a producer waits for one broker.
@@ -211,6 +212,7 @@ impl Metadata {
             joined: watch::Sender::new(false),
             wait_reason: std::sync::Mutex::default(),
             disk_replacement: tokio::sync::Mutex::default(),
+            replica_reclaim: tokio::sync::Mutex::default(),
             loads: watch::Sender::default(),
         });
         core.publish_directory();
@@ -253,7 +255,7 @@ impl Metadata {
     }
 
     /// Proposes a command, forwarding it to the metadata leader if necessary, and waits until the local image
-    /// includes it.
+    /// includes it. If the command needs replicas that deleted topics hold, the oldest of them are purged.
     ///
     /// # Errors
     /// The state machine's rejection (definite), `NoQuorum` if no leader was found in time (definite), or
@@ -263,6 +265,9 @@ impl Metadata {
     /// Dropping the future does not withdraw the command.
     pub async fn propose(&self, command: Command, timeout: Duration) -> Result<CommandReply, ApiError> {
         let deadline = Instant::now() + timeout;
+        if replica_reclaim::adds_replicas(&command) {
+            return self.propose_with_purges(command, deadline).boxed().await;
+        }
         Ok(self.send(&self.core.queue, command, deadline, None).await?.reply)
     }
 

@@ -2,15 +2,106 @@
 //!
 //! Each broker registers its own limit. The state machine rejects topics and partitions beyond it, and the
 //! balancer moves nothing to a broker that has reached it. Replicas of deleted topics count until they are
-//! purged, because they keep running.
+//! purged, because they keep running. They are purged when live topics need the capacity, unless a recovery protects them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
-use wire::ids::BrokerId;
+use wire::api_error::ApiError;
+use wire::ids::{BrokerId, TopicId};
 
 use super::command_error::MetadataCommandError;
-use super::image::{MetadataImage, REPLICA_LIMIT_TAG};
+use super::image::{MetadataImage, REPLICA_LIMIT_TAG, Topic};
 use super::placement::hash_ring::PlacementCandidate;
+
+/// The replicas on one broker, by the state of their topics.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct ReplicaUsage {
+    /// Replicas of topics that are not deleted.
+    pub live: u64,
+    /// Replicas of deleted topics that are purged when the capacity is needed.
+    pub purgeable: u64,
+    /// Replicas of deleted topics that are kept, because a recovery may have lost their undelete.
+    pub kept: u64,
+}
+
+impl MetadataImage {
+    /// Counts the replicas that a broker runs.
+    pub fn replica_usage(&self, broker: BrokerId) -> ReplicaUsage {
+        let mut usage = ReplicaUsage::default();
+        for topic in self.topics.values() {
+            let count = match topic.deleted_ms {
+                None => &mut usage.live,
+                Some(_) if self.is_purgeable(topic) => &mut usage.purgeable,
+                Some(_) => &mut usage.kept,
+            };
+            let replicas = topic.partitions.iter().flat_map(|partition| partition.all_replicas());
+            *count +=
+                replicas.filter(|replica| replica.broker == broker && !self.is_lost(*replica)).count() as u64;
+        }
+        usage
+    }
+
+    /// Returns the deleted topics that yield their replicas to live topics, in the order of their deletion.
+    pub(crate) fn purgeable_topics(&self) -> Vec<&Arc<Topic>> {
+        let mut topics: Vec<_> = self.topics.values().filter(|topic| self.is_purgeable(topic)).collect();
+        topics.sort_by_key(|topic| topic.deleted_ms);
+        topics
+    }
+
+    fn is_purgeable(&self, topic: &Topic) -> bool {
+        topic.deleted_ms.is_some() && !self.may_have_lost_undelete(topic)
+    }
+}
+
+/// Converts an error from counts that omit the purgeable topics, and says which replicas deleted topics hold.
+pub fn limit_error(image: &MetadataImage, error: MetadataCommandError) -> ApiError {
+    let MetadataCommandError::ReplicaLimit { broker, .. } = error else { return error.into() };
+    match (image.replica_usage(broker), ApiError::from(error)) {
+        (ReplicaUsage { kept: kept @ 1.., .. }, error) => error
+            .reason(format!(
+                "deleted topics hold {kept} of these replicas, and are kept because a recovery may have lost an undelete"
+            ))
+            .hint("list the deleted topics, and purge those that are not needed with the command `topic purge`"),
+        (ReplicaUsage { purgeable: purgeable @ 1.., .. }, error) => error.reason(format!(
+            "deleted topics hold another {purgeable}, and were not purged because that would not free enough replicas"
+        )),
+        (_, error) => error,
+    }
+}
+
+/// Returns the oldest deleted topics whose purge brings the brokers that are receiving a replica back within their limits.
+/// The move planner counts their replicas as free capacity.
+pub(crate) fn topics_displaced_by_moves(image: &MetadataImage) -> Vec<TopicId> {
+    let candidates = image.purgeable_topics();
+    if candidates.is_empty() {
+        return Vec::new();
+    }
+    let partitions = image.live_topics().flat_map(|topic| &topic.partitions);
+    // A rebuild on the same broker needs no capacity.
+    let receivers: BTreeSet<BrokerId> = partitions
+        .filter_map(|partition| {
+            let broker = partition.adding?.broker;
+            partition.replicas.iter().all(|replica| replica.broker != broker).then_some(broker)
+        })
+        .collect();
+    if receivers.is_empty() {
+        return Vec::new();
+    }
+    let (mut counts, mut displaced) = (ReplicaCountsByBroker::new(image), Vec::new());
+    for topic in candidates {
+        if hosting_brokers(topic).any(|broker| receivers.contains(&broker) && counts.is_over_limit(broker)) {
+            counts.remove_topic(topic);
+            displaced.push(topic.id);
+        }
+    }
+    displaced
+}
+
+/// Returns the broker of each of a topic's replicas.
+fn hosting_brokers(topic: &Topic) -> impl Iterator<Item = BrokerId> {
+    topic.partitions.iter().flat_map(|partition| partition.all_replicas()).map(|replica| replica.broker)
+}
 
 /// The number of replicas on each broker, to compare with the brokers' limits.
 #[derive(Debug, Clone)]
@@ -23,10 +114,19 @@ impl<'a> ReplicaCountsByBroker<'a> {
     /// Counts the replicas of all topics, including those that are being added.
     pub fn new(image: &'a MetadataImage) -> Self {
         let mut counts = Self { image, hosted: BTreeMap::new() };
-        for partition in image.topics.values().flat_map(|topic| &topic.partitions) {
-            partition.all_replicas().for_each(|replica| counts.add(replica.broker));
-        }
+        image.topics.values().flat_map(|topic| hosting_brokers(topic)).for_each(|broker| counts.add(broker));
         counts
+    }
+
+    /// Like [`Self::new`], without the deleted topics that are purged when their replicas are needed.
+    pub fn without_purgeable(image: &'a MetadataImage) -> Self {
+        let mut counts = Self::new(image);
+        image.purgeable_topics().into_iter().for_each(|topic| counts.remove_topic(topic));
+        counts
+    }
+
+    fn remove_topic(&mut self, topic: &Topic) {
+        hosting_brokers(topic).for_each(|broker| *self.hosted.entry(broker).or_default() -= 1);
     }
 
     /// Uses the counts of placement candidates. The result is valid only for those brokers.
@@ -136,8 +236,6 @@ impl<'a> ReplicaCountsByBroker<'a> {
 #[cfg(test)]
 pub(crate) mod tests {
     use uuid::Uuid;
-    use wire::api_error::ApiError;
-    use wire::ids::TopicId;
 
     use super::*;
     use crate::metadata::command::Command;
@@ -154,7 +252,7 @@ pub(crate) mod tests {
         }
     }
 
-    fn cluster_with_limits(limits: &[u32]) -> MetadataFixture {
+    pub(in crate::metadata) fn cluster_with_limits(limits: &[u32]) -> MetadataFixture {
         let mut cluster = MetadataFixture::with_brokers(0);
         cluster.apply_ok(Command::RaiseLevel { level: feature_level::NEWEST });
         for (id, limit) in (1..).zip(limits) {
@@ -186,6 +284,42 @@ pub(crate) mod tests {
         assert!(cluster.apply(second.clone()).is_err(), "replicas of a deleted topic still run");
         cluster.apply_ok(Command::PurgeTopic { id });
         cluster.apply_ok(second);
+    }
+
+    #[test]
+    fn error_says_which_replicas_deleted_topics_hold() {
+        let mut cluster = cluster_with_limits(&[10]);
+        cluster.apply_ok(Command::CreateTopic(new_topic(1, "a", 8, 1)));
+        cluster.apply_ok(Command::DeleteTopic { id: TopicId(Uuid::from_u128(1)), time_ms: 9 });
+        let error_text = |image: &MetadataImage| {
+            let error = ReplicaCountsByBroker::without_purgeable(image).check(BrokerId(1), 11).unwrap_err();
+            format!("{:?}", limit_error(image, error))
+        };
+        let text = error_text(cluster.state.image());
+        assert!(
+            text.contains("hosts 0 replicas") && text.contains("deleted topics hold another 8"),
+            "{text}"
+        );
+        cluster.apply_ok(Command::SkipIds { count: crate::metadata::recovery::SKIPPED_IDS });
+        let text = error_text(cluster.state.image());
+        assert!(text.contains("hosts 8 replicas") && text.contains("hold 8 of these replicas"), "{text}");
+    }
+
+    #[test]
+    fn incoming_replica_displaces_the_oldest_deleted_topic_on_its_broker() {
+        let mut cluster = cluster_with_limits(&[10, 2]);
+        let id = |number| TopicId(Uuid::from_u128(number));
+        for (number, broker) in [(1, 1), (2, 2), (3, 2), (4, 1)] {
+            let create = Box::new(Command::CreateTopic(new_topic(number, &format!("t{number}"), 1, 1)));
+            cluster.apply_ok(Command::WithReplicaAssignment(vec![vec![BrokerId(broker)]], create));
+        }
+        for (number, time_ms) in [(1, 10), (3, 20), (2, 30)] {
+            cluster.apply_ok(Command::DeleteTopic { id: id(number), time_ms });
+        }
+        assert_eq!(topics_displaced_by_moves(cluster.state.image()), []);
+        let group = cluster.state.image().topics[&id(4)].partitions[0].group;
+        cluster.apply_ok(Command::AddReplica { group, to: BrokerId(2) });
+        assert_eq!(topics_displaced_by_moves(cluster.state.image()), [id(3)]);
     }
 
     #[test]

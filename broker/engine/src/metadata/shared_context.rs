@@ -101,6 +101,8 @@ pub(crate) struct SharedMetadataContext {
     pub(crate) wait_reason: Mutex<String>,
     /// Held while the leader registers a broker with another data directory.
     pub(crate) disk_replacement: tokio::sync::Mutex<()>,
+    /// Held while a request purges deleted topics to get their replicas.
+    pub(crate) replica_reclaim: tokio::sync::Mutex<()>,
     /// The latest broker and partition loads reported to this broker.
     pub(crate) loads: watch::Sender<Arc<ClusterLoad>>,
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use api::{
     CreateOrUpdateTopicResult, CreateTopicRequest, DeleteTopicRequest, DeletedTopicDescription,
-    DescribePartitionsRequest, PartitionDescription, ReplicaDescription, TopicDescription,
+    DescribePartitionsRequest, PartitionDescription, PurgeTopicRequest, ReplicaDescription, TopicDescription,
     UndeleteTopicRequest, UpdateTopicRequest,
 };
 use engine::metadata::topic::setting_table::setting_key_list;
@@ -44,6 +44,10 @@ const LIST_PARAMETERS: &[ParameterSpec] = &[
     ParameterSpec::number("limit", 1, 10_000, "Maximum number of topics (default: 1000)"),
     ParameterSpec::text("after", "Pagination cursor: the `next` value of the previous response"),
 ];
+const PURGE_PARAMETERS: &[ParameterSpec] = &[
+    ParameterSpec::text("id", "The topic ID, if several deleted topics had this name (default: all of them)"),
+    ParameterSpec::flag("dry_run", "Validate the request without changing anything"),
+];
 const UNDELETE_PARAMETERS: &[ParameterSpec] = &[
     ParameterSpec::text(
         "id",
@@ -60,6 +64,8 @@ operations! {
     "PATCH /api/v1/topics/{topic}" "Update a topic's settings or add partitions" => with_json_body(update);
     "DELETE /api/v1/topics/{topic}" "Delete a topic and its records" => new(delete), parameters(DRY_RUN);
     "GET /api/v1/deleted-topics" "List deleted topics that can be restored" => new(list_deleted);
+    "DELETE /api/v1/deleted-topics/{topic}" "Permanently remove the deleted topics that have this name"
+        => new(purge), parameters(PURGE_PARAMETERS);
     "POST /api/v1/topics/{topic}/undelete"
         "Restore a deleted topic with its records and committed offsets"
         => new(undelete), parameters(UNDELETE_PARAMETERS);
@@ -370,8 +376,8 @@ document! {
         topic_id: Option<String> = deleted.topic.id.map(|id| id.to_string()),
         /// When the topic was deleted, as Unix time in milliseconds.
         deleted_ms: i64 = deleted.deleted_ms,
-        /// When the data will be removed, as Unix time in milliseconds. It is removed earlier if a disk runs
-        /// low on space.
+        /// When the data will be removed, as Unix time in milliseconds. It is removed earlier if its disk space
+        /// or its replicas are needed.
         removed_ms: i64 = deleted.purge_at_ms,
         /// Time remaining until the data is removed, in milliseconds.
         remaining_ms | left_ms: u64 = deleted.remaining_ms,
@@ -394,6 +400,26 @@ async fn undelete(req: RestRequest) -> Result<JsonResponse<TopicDocument>, HttpP
     let topic = req.api.topics.undelete_topic(&req.context, request).await?;
     let restored = CreateOrUpdateTopicResult { topic, warnings: Vec::new(), ready_after: None };
     Ok(TopicDocument::from_change(restored, dry_run).into())
+}
+
+/// The result of a purge.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "PurgedTopics")]
+struct PurgeResultDocument {
+    /// The name of the topics.
+    name: String,
+    /// The IDs of the purged topics, most recently deleted first.
+    topic_ids: Vec<String>,
+    /// True if nothing was changed.
+    dry_run: bool,
+}
+
+async fn purge(req: RestRequest) -> Result<JsonResponse<PurgeResultDocument>, HttpProblem> {
+    let (name, dry_run) = (req.path_param("topic"), req.query.flag("dry_run"));
+    let id = req.query.text("id").map(parse_topic_id).transpose()?;
+    let request = PurgeTopicRequest { name: name.clone(), id, dry_run };
+    let ids = req.api.topics.purge_topic(&req.context, request).await?;
+    Ok(PurgeResultDocument { name, topic_ids: ids.iter().map(ToString::to_string).collect(), dry_run }.into())
 }
 
 fn parse_topic_id(text: &str) -> Result<TopicId, HttpProblem> {

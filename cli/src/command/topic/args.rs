@@ -84,6 +84,9 @@ pub(crate) enum TopicCommand {
         altair-cli topic undelete orders\n  \
         altair-cli topic undelete orders --as orders-old")]
     Undelete(TopicUndeleteArgs),
+    /// Permanently remove deleted topics now, so that they cannot be undeleted
+    #[command(after_help = "Example: altair-cli topic purge orders --dry-run")]
+    Purge(TopicPurgeArgs),
     /// Delete topics with all their records
     #[command(after_help = "Example: altair-cli topic delete orders --dry-run")]
     Delete {
@@ -129,6 +132,22 @@ pub(crate) struct TopicCreateArgs {
     /// Do not wait until every partition has a leader
     #[arg(long)]
     pub(crate) no_wait: bool,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct TopicPurgeArgs {
+    /// Names of deleted topics; a topic that is not deleted is never affected
+    #[arg(required = true, add = ArgValueCompleter::new(completion_candidates::deleted_topics))]
+    pub(crate) names: Vec<String>,
+    /// ID of the topic, if several deleted topics had this name [default: all of them]
+    #[arg(long, value_name = "TOPIC_ID")]
+    pub(crate) id: Option<String>,
+    /// Do not ask for confirmation
+    #[arg(long, short = 'y')]
+    pub(crate) yes: bool,
+    /// Validate the request without changing anything
+    #[arg(long)]
+    pub(crate) dry_run: bool,
 }
 
 #[derive(Debug, Clone, Args)]

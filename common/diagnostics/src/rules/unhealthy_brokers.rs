@@ -212,7 +212,14 @@ fn replica_limit(id: u32, broker: &Broker) -> Option<Cause> {
         pluralize(hosted, "replica")
     );
     let effects = vec!["topics and partitions beyond the limit cannot be created".to_owned()];
-    Some(Cause::new(Code::ReplicaLimit, text).effects(effects).with_next_command("altair-cli topic list"))
+    let (text, command) = match broker.kept_deleted_replicas {
+        0 => (text, "altair-cli topic list"),
+        kept => (
+            format!("{text}; deleted topics that are kept after a recovery hold {kept} of them"),
+            "altair-cli topic list --deleted",
+        ),
+    };
+    Some(Cause::new(Code::ReplicaLimit, text).effects(effects).with_next_command(command))
 }
 
 fn clock_skew(id: u32, broker: &Broker) -> Option<Cause> {

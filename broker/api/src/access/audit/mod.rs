@@ -266,6 +266,9 @@ impl AccessLayer {
             ResourceKind::Topic if operation.is_cron_write() => {
                 names.iter().map(|path| self.cron_state(path)).collect()
             }
+            ResourceKind::Topic if operation == Operation::PurgeTopic => {
+                names.iter().map(|name| self.deleted_topics_state(name)).collect()
+            }
             ResourceKind::Topic => names.iter().map(|name| self.topic_state(name)).collect(),
             ResourceKind::Group | ResourceKind::Subscription => {
                 names.iter().map(|name| self.queue_state(name)).collect()
@@ -285,6 +288,13 @@ impl AccessLayer {
             Err(all_states) if all_states.iter().all(Value::is_null) => Value::Null,
             Err(all_states) => Value::Array(all_states),
         }
+    }
+
+    fn deleted_topics_state(&self, name: &str) -> Value {
+        let image = self.deps().metadata.image();
+        let deleted = image.topics.values().filter(|topic| topic.deleted_ms.is_some() && topic.name == name);
+        let ids: Vec<String> = deleted.map(|topic| topic.id.to_string()).collect();
+        if ids.is_empty() { Value::Null } else { serde_json::json!({ "deleted_topic_ids": ids }) }
     }
 
     fn topic_state(&self, name: &str) -> Value {

@@ -225,11 +225,11 @@ fn job_warnings(before: &MetadataImage, after: &MetadataImage, spec: &JobSpec) -
     let mut warnings = Vec::new();
     let gone = before.topics.values().filter(|topic| !after.topics.contains_key(&topic.id));
     for topic in gone {
-        warnings.push(format!(
-            "the only replica of the deleted topic {:?} is on this broker, so the topic can no longer be \
-             undeleted after this job",
-            topic.name
-        ));
+        let cause = match spec.drained_broker() {
+            Some(_) => format!("the only replica of the deleted topic {:?} is on this broker", topic.name),
+            None => format!("the job needs the replicas of the deleted topic {:?}", topic.name),
+        };
+        warnings.push(format!("{cause}, so the topic can no longer be undeleted after this job"));
     }
     if let JobSpec::SetReplication { factor: 1 | 2, .. } = spec {
         warnings.push(

@@ -12,6 +12,7 @@ use crate::metadata::command::{Command, CommandReply, IsrReport, LeaderReport};
 use crate::metadata::command_error::MetadataCommandError;
 use crate::metadata::image::{MetadataImage, Partition};
 use crate::metadata::job::{JobSpec, StartJob};
+use crate::metadata::state::purge_plan::plan_purges;
 use crate::metadata::state::{IdCounters, MetadataState};
 
 /// Maximum number of planning rounds in a dry run.
@@ -69,7 +70,11 @@ pub fn dry_run(
     let mut job = None;
     if let Some(spec) = spec {
         let start = StartJob { id: Uuid::max(), spec: spec.clone(), started_by: String::new(), time_ms: 0 };
-        if let CommandReply::JobStarted { number } = apply(&mut state, &Command::StartJob(start))? {
+        let start = Command::StartJob(start);
+        for id in plan_purges(state.image(), &start)? {
+            apply(&mut state, &Command::PurgeTopic { id })?;
+        }
+        if let CommandReply::JobStarted { number } = apply(&mut state, &start)? {
             job = Some(number);
         }
     }

@@ -10,6 +10,7 @@ use super::voter_selection::select_voters;
 use crate::metadata::command::Command;
 use crate::metadata::feature_level;
 use crate::metadata::image::{MetadataGroupMember, MetadataImage, Partition, Topic};
+use crate::metadata::replica_limit::topics_displaced_by_moves;
 use crate::raft::PeerLiveness;
 use crate::transaction::{TransactionCommand, TxnState};
 
@@ -157,16 +158,18 @@ fn rebuild_lost_replicas(view: &ObservedClusterState<'_>, commands: &mut Vec<Com
     }
 }
 
-/// Purges deleted topics whose retention has expired or whose disk space is needed. A topic whose undelete a recovery may
-/// have lost stays for its retention even if the space is needed.
+/// Purges deleted topics whose retention has expired, or whose disk space or replicas are needed. A topic whose undelete a
+/// recovery may have lost always stays for its retention.
 fn purge_deleted_topics(view: &ObservedClusterState<'_>, commands: &mut Vec<Command>) {
     let can_correct_time = view.image.feature_level >= feature_level::SECOND_RELEASE;
+    let displaced = BTreeSet::from_iter(topics_displaced_by_moves(view.image));
     for topic in view.image.topics.values() {
         let Some(deleted_ms) = topic.deleted_ms else { continue };
         if view.kept_topics.contains(&topic.id) {
             continue;
         }
-        if is_on_low_disk_broker(view, topic) && !topic.attributes.may_have_lost_undelete {
+        let is_needed = is_on_low_disk_broker(view, topic) || displaced.contains(&topic.id);
+        if is_needed && !topic.attributes.may_have_lost_undelete {
             commands.push(Command::PurgeTopic { id: topic.id });
             continue;
         }

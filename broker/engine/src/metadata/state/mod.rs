@@ -12,6 +12,7 @@ mod groups;
 mod jobs;
 mod mirror_fence;
 mod mirrors;
+pub(crate) mod purge_plan;
 mod queues;
 mod reassignments;
 mod recoveries;

@@ -30,10 +30,10 @@ use crate::runtime::DiskWork;
 use crate::runtime::format_error_chain;
 
 /// Maximum wait for a notification before checking for work. Also the backoff after a failed round.
-const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// Minimum partition size used for the dirty ratio, so that a few new records do not cause a small partition
 /// to be rewritten.
-const MIN_EFFECTIVE_BYTES: u64 = 16 << 20;
+pub(super) const MIN_EFFECTIVE_BYTES: u64 = 16 << 20;
 /// A small partition, which reaches its dirty ratio only when `MIN_EFFECTIVE_BYTES` is ignored, is compacted
 /// once its oldest dirty record is this old.
 const SMALL_LOG_DELAY_MS: u64 = 15_000;
@@ -187,7 +187,7 @@ impl Replica {
 
 /// Returns `part / total` as a fraction from 0 to 1.
 #[expect(clippy::cast_precision_loss, reason = "a ratio does not need full precision")]
-fn fraction(part: u64, total: u64) -> f64 {
+pub(super) fn fraction(part: u64, total: u64) -> f64 {
     part as f64 / total.max(1) as f64
 }
 

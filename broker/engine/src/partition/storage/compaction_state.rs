@@ -4,6 +4,8 @@ use partition_log::CompactionBounds;
 use tokio::time::Instant;
 use wire::ids::Offset;
 
+use super::compaction_delay::CompactionDelay;
+
 /// Compaction progress of a partition. The offsets never decrease, except that each request resets `completed` in
 /// the schedule topic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -99,6 +101,7 @@ pub struct CompactionStats {
     pub(crate) acked_offset_count: u64,
     /// Number of rounds that were requested for the schedule topic.
     pub(crate) schedule_requests: u64,
+    pub(super) delay: CompactionDelay,
 }
 
 #[cfg(test)]

@@ -1,5 +1,6 @@
 //! Upkeep of the files of a replica: flushing, retention, compaction, erasure and disk space limits.
 
+mod compaction_delay;
 pub(crate) mod compaction_scheduler;
 pub(crate) mod compaction_state;
 pub(crate) mod deleted_prefix;

@@ -143,6 +143,7 @@ impl Api {
         let (disk, round_trips_us) = tokio::join!(self.disk_facts(), self.ping_all());
         // The health condition reports the CA, for which a renewal of the certificate would not help.
         let expiry = parts.tls.as_ref().map(|tls| tls.expiry()).filter(|expiry| expiry.setting != "tls.ca");
+        let replica_usage = self.replica_usage();
         Broker {
             disk,
             syncs: (count > 0).then_some(syncs),
@@ -155,7 +156,8 @@ impl Api {
             round_trips_us,
             certificate_ends_ms: expiry.map(|expiry| expiry.time_ms),
             bytes_in: Some(self.0.traffic.bytes_in_last_minute()),
-            replicas_near_limit: self.replicas_near_limit(),
+            replicas_near_limit: self.replicas_near_limit(replica_usage),
+            kept_deleted_replicas: replica_usage.kept,
             ..Broker::default()
         }
     }

@@ -11,6 +11,7 @@ use diagnostics::format::{format_size, pluralize};
 use diagnostics::{Code, HealthCondition};
 use disk::FreeSpaceReserve;
 use engine::metadata::image::MetadataImage;
+use engine::metadata::replica_limit::ReplicaUsage;
 use engine::partition::{DiskSpaceState, PartitionHealth};
 use engine::raft::{MAX_ROUND_TRIP, PeerLiveness, WithdrawalCause};
 use engine::runtime::TaskSubject;
@@ -84,18 +85,34 @@ impl Api {
         components
     }
 
-    /// Returns the number of replicas that this broker hosts and its replica limit, if it is near or above
+    pub(in crate::cluster::monitoring) fn replica_usage(&self) -> ReplicaUsage {
+        self.access.deps().metadata.image().replica_usage(self.access.broker_id)
+    }
+
+    /// Returns the number of replicas that this broker cannot give up and its replica limit, if it is near or above
     /// that limit.
-    pub(in crate::cluster::monitoring) fn replicas_near_limit(&self) -> Option<(u64, u64)> {
-        let hosted = self.access.deps().metadata.image().local_replicas(self.access.broker_id).len() as u64;
-        let limit = u64::from(self.access.deps().metadata.replica_limit());
+    pub(in crate::cluster::monitoring) fn replicas_near_limit(
+        &self,
+        usage: ReplicaUsage,
+    ) -> Option<(u64, u64)> {
+        let (hosted, limit) =
+            (usage.live + usage.kept, u64::from(self.access.deps().metadata.replica_limit()));
         (hosted * 100 >= limit * REPLICA_LIMIT_WARNING_PERCENT).then_some((hosted, limit))
     }
 
-    /// The health warning for [`Api::replicas_near_limit`].
-    fn replica_limit_warning(&self) -> Option<String> {
-        let (hosted, limit) = self.replicas_near_limit()?;
-        Some(format!("the broker hosts {hosted} replicas, and the limit is {limit} (limits.replicas)"))
+    /// The condition for [`Api::replicas_near_limit`].
+    fn replica_limit_condition(&self, usage: ReplicaUsage) -> Option<HealthCondition> {
+        let (hosted, limit) = self.replicas_near_limit(usage)?;
+        let message =
+            format!("the broker hosts {hosted} replicas, and the limit is {limit} (limits.replicas)");
+        Some(match usage.kept {
+            0 => HealthCondition::degraded(Code::ReplicaLimit, message),
+            kept => {
+                let message =
+                    format!("{message}; deleted topics that are kept after a recovery hold {kept} of them");
+                HealthCondition::degraded(Code::ReplicaLimit, message).with_deleted_topics_remedy()
+            }
+        })
     }
 
     fn failing_disk(&self) -> Option<HealthCondition> {
@@ -209,11 +226,12 @@ impl Api {
             let ago = i64::try_from(flushed.elapsed().as_millis()).unwrap_or(i64::MAX);
             self.access.deps().env.clock.now_ms().saturating_sub(ago)
         });
-        let near_limit = self.replica_limit_warning();
+        let usage = self.replica_usage();
         let progress = self.access.deps().partitions.catch_up_progress();
         let details = json!({
             "logs": logs,
             "replica_limit": self.access.deps().metadata.replica_limit(),
+            "deleted_replicas": usage.purgeable + usage.kept,
             "not_open": missing,
             "size_bytes": storage.log_bytes,
             "wal_bytes": self.access.deps().partitions.wal_bytes(),
@@ -221,7 +239,8 @@ impl Api {
             "last_flush": flushed_ms.map(format_timestamp),
         });
         ComponentHealth::new(details)
-            .report(near_limit.map(|message| HealthCondition::degraded(Code::ReplicaLimit, message)))
+            .report(self.replica_limit_condition(usage))
+            .report(compaction_condition(&image, &storage.behind_compaction))
             .report_if(missing > 0, || {
                 HealthCondition::degraded(Code::BrokerNotReady, format!("{missing} replicas are not open"))
                     .with_scope(Local)
@@ -415,6 +434,16 @@ fn large_quarantine(bytes: u64, space: disk::FilesystemSpace, reserve: u64) -> O
     })
 }
 
+/// Warns if compaction does not keep up with the writes to these replicas. The condition names the first one.
+fn compaction_condition(image: &MetadataImage, behind: &[RaftGroupId]) -> Option<HealthCondition> {
+    let group = *behind.first()?;
+    let message = format!(
+        "compaction does not keep up with the writes to {}, so old values take more and more disk space",
+        pluralize(behind.len() as u64, "replica")
+    );
+    Some(with_partition(HealthCondition::warning(Code::CompactionBehind, message), image, group))
+}
+
 /// Warns if this broker is low on disk space and has deleted topics that the controller may not purge yet.
 fn kept_deleted_topics(parts: &ApiDependencies) -> Option<HealthCondition> {
     let (broker, image) = (parts.metadata.broker_id(), parts.metadata.image());
@@ -428,8 +457,8 @@ fn kept_deleted_topics(parts: &ApiDependencies) -> Option<HealthCondition> {
     let count = kept.count() as u64;
     (count > 0).then(|| {
         let message = format!(
-            "the disk is low on space, but keeps {} because a recovery may have lost an undelete; to purge a topic \
-             now, undelete it under an unused name and delete that",
+            "the disk is low on space, but keeps {} because a recovery may have lost an undelete; to free the space \
+             now, use the command `topic purge`",
             pluralize(count, "deleted topic")
         );
         HealthCondition::warning(Code::DeletedTopicsKept, message).with_deleted_topics_remedy()

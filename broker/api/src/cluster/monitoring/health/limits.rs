@@ -22,7 +22,8 @@ impl LimitSample {
     pub(super) fn read(deps: &ApiDependencies) -> Self {
         let (image, mut sample) = (deps.metadata.image(), Self::default());
         sample.used_ratios.extend(PARTITION_LIMITS.map(|limit| (limit.name, 0.0)));
-        let hosted = image.local_replicas(deps.metadata.broker_id()).len();
+        let usage = image.replica_usage(deps.metadata.broker_id());
+        let hosted = usize::try_from(usage.live + usage.kept).unwrap_or(usize::MAX);
         sample.record_ratio("broker_replicas", hosted, deps.metadata.replica_limit() as usize);
         for usage in cluster_usage(&image, deps.groups.peers().time().now_ms()) {
             sample.record_ratio(usage.limit.name, usage.used, usage.limit.max);

@@ -10,6 +10,7 @@ use disk::FilesystemSpace;
 use disk::{DirEntry, Disk};
 use engine::runtime::TlsProblem;
 use raft_store::data_dir_layout;
+use wire::ids::RaftGroupId;
 
 use super::limits::LimitSample;
 use crate::ApiDependencies;
@@ -22,6 +23,8 @@ pub(super) struct StorageSample {
     pub(super) quarantine_entries: Vec<String>,
     pub(super) quarantine_bytes: u64,
     pub(super) log_bytes: u64,
+    /// The local replicas whose compaction does not keep up with their writes.
+    pub(super) behind_compaction: Vec<RaftGroupId>,
     pub(super) limits: LimitSample,
     pub(super) tiering: Option<TieringReport>,
     pub(super) tls_problem: Option<TlsProblem>,
@@ -40,6 +43,8 @@ impl StorageSample {
         let (disk, dir) = (&deps.env.disk, &deps.config.storage.data_dir);
         let quarantine = data_dir_layout::quarantine_dir(dir);
         let quarantined = disk.list(&quarantine);
+        let replicas = deps.partitions.all();
+        let behind = replicas.iter().filter(|replica| replica.check_compaction_behind());
         StorageSample {
             space: Some(disk.space(dir).map_err(|error| error.to_string())),
             quarantine_entries: quarantined.iter().flatten().map(|entry| entry.name.clone()).collect(),
@@ -49,7 +54,8 @@ impl StorageSample {
             } else {
                 0
             },
-            log_bytes: deps.partitions.all().iter().map(|replica| replica.size_bytes()).sum(),
+            log_bytes: replicas.iter().map(|replica| replica.size_bytes()).sum(),
+            behind_compaction: behind.map(|replica| replica.group()).collect(),
             limits: LimitSample::read(deps),
             tiering: TieringReport::collect(deps),
             tls_problem: deps.tls.as_ref().and_then(|tls| tls.check_files()),

@@ -46,7 +46,7 @@ impl<'a> LoadModel<'a> {
         let disks = loads.disk_sizes.values().filter(|bytes| **bytes > 0);
         let mut model = Self {
             loads,
-            replica_counts: ReplicaCountsByBroker::new(image),
+            replica_counts: ReplicaCountsByBroker::without_purgeable(image),
             mean: (mean(|load| load.bytes, MIN_MEAN_BYTES), mean(|load| load.rate, MIN_MEAN_RATE)),
             mean_disk_size: disks.clone().sum::<u64>() / (disks.count() as u64).max(1),
             replica_loads: image.brokers.keys().map(|broker| (*broker, 0)).collect(),

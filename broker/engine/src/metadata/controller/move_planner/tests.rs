@@ -281,6 +281,19 @@ fn balancer_and_reassignments_respect_the_replica_limit() {
 }
 
 #[test]
+fn deleted_topics_do_not_hold_up_a_drain() {
+    let mut sim = BalancerSim::new(2);
+    sim.create_topic(1, 4, 1);
+    sim.create_topic(2, 4, 2);
+    sim.cluster
+        .apply_ok(Command::DeleteTopic { id: wire::ids::TopicId(uuid::Uuid::from_u128(2)), time_ms: 1 });
+    sim.cluster.apply_ok(crate::metadata::replica_limit::tests::register_with_limit(2, 6));
+    sim.start_job(JobSpec::Drain { broker: BrokerId(1) }).unwrap();
+    sim.run_until_stable();
+    assert_eq!(sim.image().replica_usage(BrokerId(2)).live, 4);
+}
+
+#[test]
 fn small_rebuilds_overtake_large_ones_waiting_for_disk_space() {
     let (mut sim, broker) = (BalancerSim::new(3), BrokerId(2));
     sim.create_topic(1, 20, 3);
