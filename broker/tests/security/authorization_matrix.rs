@@ -19,6 +19,7 @@ const PUBLIC_OPERATIONS: &[Operation] = &[Operation::WhoAmI, Operation::ListOwnR
 /// Operations that any authenticated user may call. They return only what that user may see, which may be
 /// nothing.
 const FILTERED_OPERATIONS: &[Operation] = &[
+    Operation::GetBrokerMetadata,
     Operation::ListGroups,
     Operation::ListClaims,
     Operation::ValidateResources,

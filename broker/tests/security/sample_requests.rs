@@ -209,6 +209,7 @@ pub async fn call_operation(
             let secret = api::Secret(String::new());
             api.queues.check_webhook(context, GROUP.into(), secret, BTreeMap::new()).await.map(drop)
         }
+        Operation::GetBrokerMetadata => api.records.broker_metadata(context).map(drop),
         Operation::GetMetadata => {
             let metadata = api.records.metadata(context, &[TOPIC.to_owned()])?;
             metadata.topics.into_iter().try_for_each(|topic| topic.result.map(drop))

@@ -71,6 +71,8 @@ operations! {
     InitProducer: Describe Cluster,
     /// Fetch metadata about topics, leaders and brokers.
     GetMetadata: Describe Topic,
+    /// Fetch metadata about brokers only.
+    GetBrokerMetadata: Describe Topic,
     /// Create a topic.
     CreateTopic: Create Topic,
     /// Delete a topic.

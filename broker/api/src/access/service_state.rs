@@ -80,6 +80,7 @@ impl AccessLayer {
             WithdrawalCause::BrokenLink => match operation {
                 // With these, a client finds other brokers, and an operator finds the broken link.
                 Operation::GetMetadata
+                | Operation::GetBrokerMetadata
                 | Operation::ReadMetrics
                 | Operation::BrokerHealth
                 | Operation::Explain

@@ -45,7 +45,7 @@ impl RecordsLayer {
     /// # Errors
     /// Only the errors common to all requests.
     pub fn broker_metadata(&self, context: &RequestContext) -> Result<ClusterMetadata, ApiError> {
-        self.access.admit(context, Operation::GetMetadata, &[])?;
+        self.access.admit(context, Operation::GetBrokerMetadata, &[])?;
         Ok(self.describe_without_topics(context, &self.access.deps().metadata.image()))
     }
 

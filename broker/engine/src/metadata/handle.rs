@@ -42,6 +42,7 @@ use super::replication::rpc_service::MetadataRpcService;
 use super::replication::snapshot_transfer::MetadataSnapshotTransfer;
 use super::replication::state_machine::MetadataRaftStateMachine;
 use super::shared_context::{METADATA_SERVICE, MetadataConfig, SharedMetadataContext};
+use super::state::purge_plan::adds_replicas;
 use super::storage::log_compaction;
 use super::storage::snapshot_store::{SnapshotLoadError, SnapshotStore};
 use super::{bootstrap, controller, coordinator};
@@ -265,7 +266,7 @@ impl Metadata {
     /// Dropping the future does not withdraw the command.
     pub async fn propose(&self, command: Command, timeout: Duration) -> Result<CommandReply, ApiError> {
         let deadline = Instant::now() + timeout;
-        if replica_reclaim::adds_replicas(&command) {
+        if adds_replicas(&command) {
             return self.propose_with_purges(command, deadline).boxed().await;
         }
         Ok(self.send(&self.core.queue, command, deadline, None).await?.reply)

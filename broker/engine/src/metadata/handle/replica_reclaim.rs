@@ -8,25 +8,11 @@ use wire::error_code::ErrorCode;
 
 use super::Metadata;
 use crate::metadata::command::{Command, CommandReply};
-use crate::metadata::mirror::{MirrorChange, MirrorCommand};
 use crate::metadata::replica_limit::limit_error;
 use crate::metadata::state::purge_plan::plan_purges;
 
-/// Returns true if the brokers' replica limits can reject the command.
-pub(super) fn adds_replicas(command: &Command) -> bool {
-    matches!(
-        command,
-        Command::CreateTopic(_)
-            | Command::CreateTopicWithAttributes { .. }
-            | Command::AddPartitions { .. }
-            | Command::WithReplicaAssignment(..)
-            | Command::StartJob(_)
-            | Command::Mirror { command: MirrorCommand::Change(_, MirrorChange::AddTopic(_)), .. }
-    )
-}
-
 impl Metadata {
-    /// Proposes a command that [`adds_replicas`]. While deleted topics are all that prevents it, purges those that it
+    /// Proposes a command that adds replicas. While deleted topics are all that prevents it, purges those that it
     /// needs and proposes it again.
     pub(super) async fn propose_with_purges(
         &self,

@@ -11,6 +11,20 @@ use super::MetadataState;
 use crate::metadata::command::Command;
 use crate::metadata::command_error::MetadataCommandError;
 use crate::metadata::image::MetadataImage;
+use crate::metadata::mirror::{MirrorChange, MirrorCommand};
+
+/// Returns true if the brokers' replica limits can reject the command.
+pub(crate) fn adds_replicas(command: &Command) -> bool {
+    matches!(
+        command,
+        Command::CreateTopic(_)
+            | Command::CreateTopicWithAttributes { .. }
+            | Command::AddPartitions { .. }
+            | Command::WithReplicaAssignment(..)
+            | Command::StartJob(_)
+            | Command::Mirror { command: MirrorCommand::Change(_, MirrorChange::AddTopic(_)), .. }
+    )
+}
 
 /// Returns the deleted topics to purge before `command`, oldest first. The command needs each of them, and a topic is
 /// chosen only if the older ones do not suffice.

@@ -9,12 +9,10 @@ use partition_log::CompactionBounds;
 use tokio::time::Instant;
 use wire::ids::Offset;
 
-use super::compaction_scheduler::{CHECK_INTERVAL, MIN_EFFECTIVE_BYTES, fraction};
-use super::compaction_state::CompactionState;
-use crate::partition::replica::Replica;
-
 /// A round is late once it has waited or run for this long, and the records that arrived meanwhile need another one.
-const LATE_AFTER: Duration = Duration::from_secs(600);
+const LATE_AFTER: Duration = Duration::from_mins(10);
+/// A round that the leader requests within this time follows the previous one directly.
+const MAX_ROUND_GAP: Duration = Duration::from_secs(30);
 
 /// The rounds of one replica, as the health checks have observed them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -37,17 +35,16 @@ struct PendingRound {
 
 impl CompactionDelay {
     /// Returns true if compaction is behind. `is_due_from` returns whether the records from an offset on need a round.
-    fn observe(
+    pub(super) fn observe(
         &mut self,
-        state: CompactionState,
+        completed: CompactionBounds,
+        target: CompactionBounds,
         now: Instant,
         log_end: Offset,
         is_due_from: impl FnOnce(Offset) -> bool,
     ) -> bool {
-        let CompactionState { completed, target, .. } = state;
         if completed == target {
-            // The leader takes a few seconds to request the next round.
-            if self.round.is_none_or(|round| !round.is_late || now - round.last_seen > 3 * CHECK_INTERVAL) {
+            if self.round.is_none_or(|round| !round.is_late || now - round.last_seen > MAX_ROUND_GAP) {
                 *self = Self::default();
             }
             return self.is_behind;
@@ -64,25 +61,6 @@ impl CompactionDelay {
     }
 }
 
-impl Replica {
-    /// Returns true if this replica's compaction does not keep up with its writes. Call it every few seconds, because it
-    /// measures the rounds between the calls.
-    #[must_use]
-    pub fn check_compaction_behind(&self) -> bool {
-        let dirty_ratio = self.cleanup_policy().dirty_ratio;
-        let mut inner = self.core().log.lock();
-        let mut delay = inner.compaction_stats.delay;
-        let is_due_from = |offset| {
-            let (new_bytes, total_bytes) =
-                (inner.log.bytes_from(offset), inner.log.bytes_from(inner.log.log_start()));
-            new_bytes > 0 && fraction(new_bytes, total_bytes.max(MIN_EFFECTIVE_BYTES)) >= dirty_ratio
-        };
-        let is_behind = delay.observe(inner.compaction, Instant::now(), inner.stable_offset(), is_due_from);
-        inner.compaction_stats.delay = delay;
-        is_behind
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -92,12 +70,13 @@ mod tests {
         let (mut delay, start) = (CompactionDelay::default(), Instant::now());
         let bounds = |end| CompactionBounds { end: Offset(end), tombstone_end: Offset(0) };
         steps.map(|(minute, completed, target, is_due)| {
-            let state = CompactionState {
-                completed: bounds(completed),
-                target: bounds(target),
-                ..Default::default()
-            };
-            delay.observe(state, start + Duration::from_mins(minute), Offset(target), |_| is_due)
+            delay.observe(
+                bounds(completed),
+                bounds(target),
+                start + Duration::from_mins(minute),
+                Offset(target),
+                |_| is_due,
+            )
         })
     }
 

@@ -30,10 +30,10 @@ use crate::runtime::DiskWork;
 use crate::runtime::format_error_chain;
 
 /// Maximum wait for a notification before checking for work. Also the backoff after a failed round.
-pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// Minimum partition size used for the dirty ratio, so that a few new records do not cause a small partition
 /// to be rewritten.
-pub(super) const MIN_EFFECTIVE_BYTES: u64 = 16 << 20;
+const MIN_EFFECTIVE_BYTES: u64 = 16 << 20;
 /// A small partition, which reaches its dirty ratio only when `MIN_EFFECTIVE_BYTES` is ignored, is compacted
 /// once its oldest dirty record is this old.
 const SMALL_LOG_DELAY_MS: u64 = 15_000;
@@ -90,6 +90,24 @@ impl Replica {
             dirty_bytes: inner.log.bytes_from(state.target.end),
             stats: inner.compaction_stats,
         }
+    }
+
+    /// Returns true if this replica's compaction does not keep up with its writes. Call it every few seconds, because it
+    /// measures the rounds between the calls.
+    #[must_use]
+    pub fn check_compaction_behind(&self) -> bool {
+        let dirty_ratio = self.cleanup_policy().dirty_ratio;
+        let mut inner = self.core().log.lock();
+        let mut delay = inner.compaction_stats.delay;
+        let CompactionState { completed, target, .. } = inner.compaction;
+        let is_due_from = |offset| {
+            let (new_bytes, total_bytes) =
+                (inner.log.bytes_from(offset), inner.log.bytes_from(inner.log.log_start()));
+            new_bytes > 0 && fraction(new_bytes, total_bytes.max(MIN_EFFECTIVE_BYTES)) >= dirty_ratio
+        };
+        let is_behind = delay.observe(completed, target, Instant::now(), inner.stable_offset(), is_due_from);
+        inner.compaction_stats.delay = delay;
+        is_behind
     }
 
     /// Returns the topic's cleanup policy.
@@ -187,7 +205,7 @@ impl Replica {
 
 /// Returns `part / total` as a fraction from 0 to 1.
 #[expect(clippy::cast_precision_loss, reason = "a ratio does not need full precision")]
-pub(super) fn fraction(part: u64, total: u64) -> f64 {
+fn fraction(part: u64, total: u64) -> f64 {
     part as f64 / total.max(1) as f64
 }
 
