@@ -209,6 +209,7 @@ pub async fn call_operation(
             let secret = api::Secret(String::new());
             api.queues.check_webhook(context, GROUP.into(), secret, BTreeMap::new()).await.map(drop)
         }
+        Operation::GetBrokerMetadata => api.records.broker_metadata(context).map(drop),
         Operation::GetMetadata => {
             let metadata = api.records.metadata(context, &[TOPIC.to_owned()])?;
             metadata.topics.into_iter().try_for_each(|topic| topic.result.map(drop))
@@ -233,6 +234,10 @@ pub async fn call_operation(
         Operation::UndeleteTopic => {
             let request = UndeleteTopicRequest { name: TOPIC.into(), dry_run: true, ..Default::default() };
             api.topics.undelete_topic(context, request).await.map(drop)
+        }
+        Operation::PurgeTopic => {
+            let request = api::PurgeTopicRequest { name: TOPIC.into(), id: None, dry_run: true };
+            api.topics.purge_topic(context, request).await.map(drop)
         }
         Operation::ListDeletedTopics => api.topics.deleted_topics(context).map(drop),
         Operation::DescribeTopics => {

@@ -71,12 +71,16 @@ operations! {
     InitProducer: Describe Cluster,
     /// Fetch metadata about topics, leaders and brokers.
     GetMetadata: Describe Topic,
+    /// Fetch metadata about brokers only.
+    GetBrokerMetadata: Describe Topic,
     /// Create a topic.
     CreateTopic: Create Topic,
     /// Delete a topic.
     DeleteTopic: Delete Topic,
     /// Restore a deleted topic.
     UndeleteTopic: Create Topic,
+    /// Permanently remove a deleted topic.
+    PurgeTopic: Delete Topic,
     /// List deleted topics.
     ListDeletedTopics: Describe Topic,
     /// Change a topic's settings or add partitions.
@@ -455,6 +459,7 @@ impl Operation {
             Self::CreateTopic
                 | Self::DeleteTopic
                 | Self::UndeleteTopic
+                | Self::PurgeTopic
                 | Self::UpdateTopic
                 | Self::CreateQueue
                 | Self::CreatePausedQueue
@@ -490,6 +495,7 @@ impl Operation {
                     | Self::ValidateResources
                     | Self::UpdateTopic
                     | Self::DeleteTopic
+                    | Self::PurgeTopic
                     | Self::DeleteOffsets
                     | Self::ResetOffsets
                     | Self::UpdateQueue

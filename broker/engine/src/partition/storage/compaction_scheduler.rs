@@ -92,6 +92,24 @@ impl Replica {
         }
     }
 
+    /// Returns true if this replica's compaction does not keep up with its writes. Call it every few seconds, because it
+    /// measures the rounds between the calls.
+    #[must_use]
+    pub fn check_compaction_behind(&self) -> bool {
+        let dirty_ratio = self.cleanup_policy().dirty_ratio;
+        let mut inner = self.core().log.lock();
+        let mut delay = inner.compaction_stats.delay;
+        let CompactionState { completed, target, .. } = inner.compaction;
+        let is_due_from = |offset| {
+            let (new_bytes, total_bytes) =
+                (inner.log.bytes_from(offset), inner.log.bytes_from(inner.log.log_start()));
+            new_bytes > 0 && fraction(new_bytes, total_bytes.max(MIN_EFFECTIVE_BYTES)) >= dirty_ratio
+        };
+        let is_behind = delay.observe(completed, target, Instant::now(), inner.stable_offset(), is_due_from);
+        inner.compaction_stats.delay = delay;
+        is_behind
+    }
+
     /// Returns the topic's cleanup policy.
     #[must_use]
     pub fn cleanup_policy(&self) -> CleanupPolicy {
