@@ -153,8 +153,8 @@ section! {
         /// further behind read from disk. Increase it if that happens and memory is available. Followers do
         /// not keep large batches in the page cache.
         pub page_cache_bytes: u64 as ByteSizeSetting [AllowedRange::AtLeast(16 * MIB)] = 512 * MIB;
-        /// Size of the read cache of the key index, which serves key lookups, and also of its write buffer
-        /// and its record cache. Used only if the broker hosts a topic with `key_index=true`. The index needs
+        /// Size of each cache of the key index, which serves key lookups: its offsets, filters, database pages
+        /// and records. Used only if the broker hosts a topic with `key_index=true`. The index needs
         /// several times this amount of memory.
         pub key_index_cache_bytes: u64 as ByteSizeSetting [AllowedRange::Between(KIB, GIB)] = 16 * MIB;
         /// Batches of at least this size are written to disk only once: on a busy partition, the segment

@@ -121,6 +121,7 @@ causes! {
     TaskFailing: "task-failing", Threatens, "A background task, such as compaction, keeps failing.";
     CatchUpStalled: "catch-up-stalled", Threatens, "A new or lagging replica copies records from its leader, but its lag does not shrink.";
     UnderReplicated: "under-replicated", Threatens, "Replicas on running brokers are not in sync.";
+    KeyIndexBuilding: "key-index-building", Threatens, "A broker is building its key index, and cannot serve key lookups and conditional writes in some partitions.";
     CatchingUp: "catching-up", Threatens, "A broker is copying the records that its out-of-sync replicas lack.";
     BrokerNotReady: "broker-not-ready", Threatens, "A broker is starting, joining, draining or stopping.";
     PeerConnection: "peer-connection", Threatens, "A broker cannot reach another running broker, or brokers of another cluster connect to it.";

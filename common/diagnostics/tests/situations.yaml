@@ -886,6 +886,7 @@
 
 - { explain: cluster, expect: from-a-newer-broker, state: stopped, facts: { conditions: [{ kind: from-a-newer-broker, level: unhealthy, scope: new, message: m }] } }
 - { explain: cluster, expect: broker-slow, facts: { conditions: [{ kind: broker-slow, level: degraded, message: m }] } }
+- { explain: cluster, expect: key-index-building, facts: { conditions: [{ kind: key-index-building, level: degraded, message: m }] } }
 - { explain: cluster, expect: catching-up, facts: { conditions: [{ kind: catching-up, level: degraded, message: m }] } }
 - { explain: cluster, expect: catch-up-stalled, facts: { conditions: [{ kind: catch-up-stalled, level: degraded, message: m }] } }
 - { explain: cluster, expect: zone-dependency, facts: { conditions: [{ kind: zone-dependency, level: degraded, message: m }] } }

@@ -1,48 +1,45 @@
-//! [`KeyIndex`]: a write buffer in front of the bucket store.
-//!
-//! Changes collect in the buffer, sorted by hash, and are merged into the buckets in one ascending pass when
-//! the buffer is full. sled is far faster at that than at one random write per record, and a key that is
-//! written often reaches it only once per pass.
+//! [`KeyIndex`]: the tables, their lookups and their changes.
 
-use std::collections::BTreeMap;
-use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, Ordering};
+mod checkpoint;
+mod maintenance;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use aws_lc_rs::hmac;
-use disk::framed_file::{read_framed, write_framed};
-use disk::{Disk, locked};
+use disk::locked;
 
-use crate::bucket::{ENTRY_LEN, Entry, bucket_for, decode_bucket};
-use crate::bucket_store::{BucketStore, MemoryBucketStore, SledBucketStore};
+use crate::block::{BLOCK_LEN, DELETED, RunId};
 use crate::error::KeyIndexError;
-use crate::marker::{IndexMarker, MAGIC, MisplacedKeys, ReplicaKey, Table, TableId, VERSION};
+use crate::manifest::{IndexManifest, remove_manifest};
+use crate::merge::RunMerge;
+use crate::recovery::{RecoveredIndex, recover};
+use crate::run::{FilteredRun, Run};
+use crate::run_filter::RunFilter;
+use crate::run_store::{KeyIndexLocation, RunStore};
+use crate::table::{OpenTable, ReplicaKey, Table, TableId};
 
-const DATABASE_DIR: &str = "db";
-const MARKER_FILE: &str = "marker";
-/// Size of one change in the write buffer, without the overhead of the map.
-const BUFFERED_CHANGE_BYTES: u64 = 32;
-/// One result of a bucket read is kept for this many bytes of the cache size.
-const CACHE_BYTES_PER_RECENT_READ: u64 = 256;
-/// The offset that marks a buffered change as a deletion.
-const DELETED: u64 = u64::MAX;
-
-/// The directory of an index that is stored on disk.
-#[derive(Debug, Clone)]
-pub struct KeyIndexLocation {
-    /// Accesses the directory and the marker. Must be backed by the operating system's files, which sled uses.
-    pub disk: Arc<dyn Disk>,
-    /// The directory, which contains nothing but the index.
-    pub dir: PathBuf,
-}
+/// The memory of one hash and offset in a map, whose nodes are about two thirds full.
+const MAP_ENTRY_BYTES: u64 = 40;
+/// One offset is cached for this many bytes of the cache size.
+const CACHE_BYTES_PER_OFFSET: u64 = 32;
+/// The write buffers hold one change for this many bytes of the cache size, within `BUFFER_ENTRIES`.
+const CACHE_BYTES_PER_CHANGE: u64 = 256;
+/// The upper limit bounds the keys that are indexed again after a crash, and the size of the runs in the database.
+const BUFFER_ENTRIES: (u64, u64) = (2, 1 << 16);
+/// Lookups get a lock after this many insertions.
+const INSERTIONS_PER_LOCK: usize = 1024;
 
 /// The settings for opening an index.
 #[derive(Debug, Clone)]
 pub struct KeyIndexConfig {
-    /// `None` keeps the index in memory.
-    pub location: Option<KeyIndexLocation>,
-    /// The size of sled's cache, and also of the write buffer.
+    /// The directory.
+    pub location: KeyIndexLocation,
+    /// The size of sled's cache, and also of the cached offsets and of the filters.
     pub cache_bytes: u64,
+    /// True to validate every block while opening, as a scrub does.
+    pub verifies_all: bool,
 }
 
 /// The size of an index.
@@ -50,16 +47,10 @@ pub struct KeyIndexConfig {
 pub struct KeyIndexSize {
     /// Stored entries plus buffered changes, without those of dropped tables.
     pub entries: u64,
-    /// The size of sled's files when the write buffer was last merged.
+    /// The size of the runs' files, plus that of sled's files at the last checkpoint.
     pub disk_bytes: u64,
-}
-
-impl KeyIndexSize {
-    /// True if the files are far larger than their entries. sled does not always reclaim space.
-    #[must_use]
-    pub fn is_bloated(&self) -> bool {
-        self.disk_bytes > (256 << 20) + 8 * self.entries * ENTRY_LEN as u64
-    }
+    /// True if sled's files are far larger than their blocks. sled does not always reclaim space.
+    pub is_bloated: bool,
 }
 
 /// Changes to one table, in offset order. Created by [`KeyIndex::begin_changes`].
@@ -73,73 +64,85 @@ pub struct KeyChanges<'a> {
 
 /// Maps the keys of a broker's indexed replicas to the offsets of their newest records. Methods block, and
 /// lookups can run concurrently with all changes.
+///
+/// Locks are taken in the order of the fields.
 pub struct KeyIndex {
     hash_key: hmac::Key,
     config: KeyIndexConfig,
-    /// `None` once the index is closed.
-    state: RwLock<Option<OpenIndex>>,
-    /// Serializes changes. A merge holds only the read lock of `state`, so that lookups continue, and this
+    /// The merges in progress. Each is much smaller than the one before it, and runs first. Held while runs are merged
+    /// or removed.
+    merges: Mutex<Vec<RunMerge>>,
+    /// Serializes changes. A checkpoint holds only the read lock of `state`, so that lookups continue, and this
     /// lock keeps a waiting writer from blocking them.
     writer: Mutex<()>,
+    /// `None` once the index is closed. A lookup holds the read lock, so its runs are not removed.
+    state: RwLock<Option<OpenIndex>>,
+    merge_memory_bytes: AtomicU64,
     has_failed: AtomicBool,
-    /// Interrupts a merge, so that a shutdown does not wait for it.
-    is_closing: AtomicBool,
-    is_rebuilt: bool,
+    has_lost_runs: bool,
 }
 
 struct OpenIndex {
-    store: Box<dyn BucketStore>,
-    marker: IndexMarker,
-    /// The table and the new offset of each changed hash.
-    buffer: BTreeMap<u128, (TableId, u64)>,
-    /// The results of recent bucket reads, by hash. `buffer` overrides them, so they are cleared with it.
-    recent_reads: Mutex<BTreeMap<u128, Option<u64>>>,
-    disk_bytes: u64,
+    store: Arc<RunStore>,
+    manifest: IndexManifest,
+    /// The salt of new runs.
+    salt: u32,
+    /// What the runs have for recently written or read hashes. The write buffers override it.
+    cached_offsets: Mutex<BTreeMap<u128, u64>>,
+    /// The number of changes in all write buffers.
+    buffered: u64,
+    /// True if the stored manifest has other tables or runs than `manifest`.
+    is_manifest_outdated: bool,
+    /// The tables for which a merge may be due.
+    merge_candidates: BTreeSet<TableId>,
+    /// The runs that only the stored manifest still lists. The next checkpoint makes them `removable`.
+    replaced: Vec<Run>,
+    removable: Vec<Run>,
+    database_bytes: u64,
 }
 
 impl KeyIndex {
-    /// Opens the index that a clean shutdown left. If there is none, or it is not valid, creates an empty one
-    /// whose keys are hashed with `new_secret`.
+    /// Opens the index as of its last checkpoint, without the runs that are unreadable. If there is none, creates an
+    /// empty one whose keys are hashed with `new_secret`. That must be random for each call.
     ///
     /// # Errors
-    /// Fails if an empty index cannot be created.
+    /// Fails if the disk does.
     pub fn open(config: KeyIndexConfig, new_secret: [u8; 32]) -> Result<Self, KeyIndexError> {
-        let mut is_rebuilt = false;
-        let mut open = match &config.location {
-            None => OpenIndex::new(Box::<MemoryBucketStore>::default(), IndexMarker::new(new_secret)),
-            Some(location) => match reopen(location, config.cache_bytes) {
-                Ok(open) => open,
-                Err(error) => {
-                    if location.disk.exists(&location.dir) {
-                        tracing::info!(%error, "rebuilding the key index");
-                    }
-                    is_rebuilt = true;
-                    location.disk.remove_dir_all(&location.dir)?;
-                    let store = SledBucketStore::open(&location.dir.join(DATABASE_DIR), config.cache_bytes)?;
-                    OpenIndex::new(Box::new(store), IndexMarker::new(new_secret))
-                }
-            },
+        let salt = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &new_secret), b"salt");
+        let RecoveredIndex { manifest, store, has_lost_runs } =
+            recover(&config.location, config.cache_bytes, new_secret, config.verifies_all)?;
+        let open = OpenIndex {
+            database_bytes: store.flush_database()?,
+            store: Arc::new(store),
+            salt: u32::from_le_bytes(salt.as_ref().first_chunk().copied().unwrap_or_default()),
+            cached_offsets: Mutex::default(),
+            buffered: 0,
+            is_manifest_outdated: has_lost_runs,
+            merge_candidates: manifest.tables.keys().copied().collect(),
+            replaced: Vec::new(),
+            removable: Vec::new(),
+            manifest,
         };
-        open.disk_bytes = open.store.flush()?;
         Ok(Self {
-            hash_key: hmac::Key::new(hmac::HMAC_SHA256, &open.marker.secret),
+            hash_key: hmac::Key::new(hmac::HMAC_SHA256, &open.manifest.secret),
             config,
-            state: RwLock::new(Some(open)),
+            merges: Mutex::default(),
             writer: Mutex::default(),
+            state: RwLock::new(Some(open)),
+            merge_memory_bytes: AtomicU64::new(0),
             has_failed: AtomicBool::new(false),
-            is_closing: AtomicBool::new(false),
-            is_rebuilt,
+            has_lost_runs,
         })
     }
 
-    /// Returns true if the index started empty, because its files were missing or did not match their digest.
+    /// Returns true if the manifest or a run was missing or corrupt when the index was opened.
     #[must_use]
-    pub fn is_rebuilt(&self) -> bool {
-        self.is_rebuilt
+    pub fn has_lost_runs(&self) -> bool {
+        self.has_lost_runs
     }
 
-    /// Makes the index hold one table for each of `replicas`, which are given with their high watermarks, and
-    /// drops all other tables. A table that is ahead of its log is replaced by an empty one.
+    /// Makes the index hold one table for each of `replicas`, which are given with their last stable offsets, and
+    /// drops all other tables. A confirmed table that is ahead of its log is replaced by an empty one.
     ///
     /// # Errors
     /// [`KeyIndexError::Dropped`].
@@ -148,22 +151,34 @@ impl KeyIndex {
         replicas: &BTreeMap<ReplicaKey, u64>,
     ) -> Result<BTreeMap<TableId, Table>, KeyIndexError> {
         let _writer = locked(&self.writer);
-        self.write(|OpenIndex { marker, buffer, .. }| {
-            let (mut missing, table_count) = (replicas.clone(), marker.tables.len());
-            marker.tables.retain(|_, table| {
-                replicas.get(&table.replica).is_some_and(|end| table.next_offset <= *end)
-                    && missing.remove(&table.replica).is_some()
+        self.write(|open| {
+            let mut missing = replicas.clone();
+            let unwanted = open.manifest.tables.iter().filter(|(_, table)| {
+                let is_within = |end| !table.is_confirmed || table.position.next_offset <= end;
+                !(replicas.get(&table.replica).copied().is_some_and(is_within)
+                    && missing.remove(&table.replica).is_some())
             });
-            if marker.tables.len() < table_count {
-                buffer.retain(|_, (table, _)| marker.tables.contains_key(table));
-            }
+            Vec::from_iter(unwanted.map(|(id, _)| *id)).into_iter().for_each(|id| open.drop_table(id));
             for replica in missing.into_keys() {
-                let misplaced = MisplacedKeys::default();
-                let table = Table { replica, start_offset: 0, next_offset: 0, entries: 0, misplaced };
-                marker.tables.insert(TableId(marker.next_table), table);
-                marker.next_table += 1;
+                open.manifest.tables.insert(TableId(open.manifest.next_table), OpenTable::new(replica));
+                open.manifest.next_table += 1;
             }
-            Ok(marker.tables.clone())
+            Ok(open.manifest.tables.iter().map(|(id, table)| (*id, table.progress())).collect())
+        })
+    }
+
+    /// Confirms a table whose log has its [`Table::unconfirmed_anchor`], or else drops it.
+    ///
+    /// # Errors
+    /// [`KeyIndexError::Dropped`].
+    pub fn resolve_anchor(&self, table: TableId, is_in_log: bool) -> Result<(), KeyIndexError> {
+        let _writer = locked(&self.writer);
+        self.write(|open| {
+            match open.manifest.tables.get_mut(&table) {
+                Some(table) if is_in_log => table.is_confirmed = true,
+                _ => open.drop_table(table),
+            }
+            Ok(())
         })
     }
 
@@ -181,27 +196,24 @@ impl KeyIndex {
     pub fn get_from_memory(&self, table: TableId, key: &[u8]) -> Option<Option<u64>> {
         let hash = self.hash(table, key);
         let state = self.state.try_read().ok()?;
-        let open =
-            state.as_ref().filter(|open| !self.has_failed() && open.marker.tables.contains_key(&table))?;
-        open.get_from_memory(hash)
+        let open = state.as_ref().filter(|_| !self.has_failed())?;
+        let table = open.confirmed_table(table).ok()?;
+        open.get_from_memory(table, hash).map(|offset| live_offset(table, offset))
     }
 
     fn get_by_hash(&self, table: TableId, hash: u128) -> Result<Option<u64>, KeyIndexError> {
         self.read(|open| {
-            if !open.marker.tables.contains_key(&table) {
-                return Err(KeyIndexError::Dropped);
+            let table = open.confirmed_table(table)?;
+            if let Some(offset) = open.get_from_memory(table, hash) {
+                return Ok(live_offset(table, offset));
             }
-            if let Some(offset) = open.get_from_memory(hash) {
-                return Ok(offset);
-            }
-            let bucket = open.store.get(bucket_for(hash))?;
-            let offset = decode_bucket(&bucket)?.find(|entry| entry.hash == hash).map(|entry| entry.offset);
-            let mut recent_reads = locked(&open.recent_reads);
-            if recent_reads.len() as u64 > self.config.cache_bytes / CACHE_BYTES_PER_RECENT_READ {
-                recent_reads.clear();
-            }
-            recent_reads.insert(hash, offset);
-            Ok(offset)
+            let candidates = table.runs.iter().rev();
+            let found = candidates
+                .filter(|stored| stored.filter.as_ref().is_none_or(|filter| filter.may_contain(hash)))
+                .find_map(|stored| stored.run.get(&open.store, hash).transpose());
+            let offset = found.transpose()?.unwrap_or(DELETED);
+            self.cache_offsets(open, [(hash, offset)]);
+            Ok(live_offset(table, offset))
         })
     }
 
@@ -211,57 +223,36 @@ impl KeyIndex {
         KeyChanges { index: self, table, changes: Vec::new(), misplaced: BTreeMap::new() }
     }
 
-    /// True if the write buffer is full. The caller must then call [`KeyIndex::merge_buffer`] before it makes
-    /// more changes.
-    #[must_use]
-    pub fn is_buffer_full(&self) -> bool {
-        let buffered = self.read(|open| Ok(open.buffer.len() as u64)).unwrap_or(0);
-        buffered * BUFFERED_CHANGE_BYTES >= self.config.cache_bytes
-    }
-
-    /// Merges the write buffer into the buckets. Only this method makes the database grow.
-    ///
-    /// # Errors
-    /// Any [`KeyIndexError`].
-    pub fn merge_buffer(&self) -> Result<(), KeyIndexError> {
-        let _writer = locked(&self.writer);
-        let (marker, disk_bytes) = self.read(|open| open.merge(&self.is_closing))?;
-        let merged = self.write(|open| {
-            (open.marker, open.disk_bytes) = (marker, disk_bytes);
-            open.recent_reads = Mutex::default();
-            // An interrupted merge keeps the whole buffer. Merging a change twice has no further effect.
-            Ok((!self.is_closing.load(Ordering::Relaxed)).then(|| std::mem::take(&mut open.buffer)))
-        });
-        // The buffer is freed here, after the lock has been released.
-        merged.map(drop)
-    }
-
     /// Returns the current size, which is zero once the index has failed or is closed.
     #[must_use]
     pub fn size(&self) -> KeyIndexSize {
         let size = self.read(|open| {
-            let stored: u64 = open.marker.tables.values().map(|table| table.entries).sum();
-            let entries = stored.saturating_add(open.buffer.len() as u64);
-            Ok(KeyIndexSize { entries, disk_bytes: open.disk_bytes })
+            let needed_bytes = open.database_blocks() * BLOCK_LEN as u64;
+            Ok(KeyIndexSize {
+                entries: open.buffered + open.manifest.runs().map(|stored| stored.run.entries).sum::<u64>(),
+                disk_bytes: open.database_bytes + open.stored_runs().map(Run::file_bytes).sum::<u64>(),
+                is_bloated: open.database_bytes > (512 << 20) + 8 * needed_bytes,
+            })
         });
         size.unwrap_or_default()
     }
 
-    /// Estimates the memory of the write buffer and the caches. sled does not report its cache, so the estimate
-    /// assumes that it holds as many of the stored entries as fit.
+    /// Returns the memory of the write buffers, the cached offsets, the filters, the merges and sled.
     #[must_use]
     pub fn memory_bytes(&self) -> u64 {
         let bytes = self.read(|open| {
-            let stored: u64 = open.marker.tables.values().map(|table| table.entries).sum();
-            let in_maps = (open.buffer.len() + locked(&open.recent_reads).len()) as u64;
-            // The nodes of a map are about two thirds full.
-            Ok(in_maps * BUFFERED_CHANGE_BYTES * 3 / 2
-                + self.config.cache_bytes.min(stored.saturating_mul(ENTRY_LEN as u64)))
+            let in_maps = open.buffered + locked(&open.cached_offsets).len() as u64;
+            let runs = open.manifest.runs().map(|stored| {
+                size_of::<FilteredRun>() as u64 + stored.filter.as_ref().map_or(0, RunFilter::memory_bytes)
+            });
+            Ok(in_maps * MAP_ENTRY_BYTES
+                + runs.sum::<u64>()
+                + open.store.memory_bytes(open.database_blocks(), open.database_bytes))
         });
-        bytes.unwrap_or(0)
+        bytes.unwrap_or(0) + self.merge_memory_bytes.load(Ordering::Relaxed)
     }
 
-    /// True after an error. A failed index serves no lookups and must be discarded.
+    /// True after an error that is not transient. A failed index serves no lookups and must be discarded.
     #[must_use]
     pub fn has_failed(&self) -> bool {
         self.has_failed.load(Ordering::Acquire)
@@ -274,23 +265,23 @@ impl KeyIndex {
         }
     }
 
-    /// Closes the index and writes the marker, so that [`KeyIndex::open`] can reuse it. The write buffer is
-    /// saved in the marker, which is far faster than merging it.
+    /// Marks the index as failed, and makes sure that no later start uses it.
     ///
     /// # Errors
-    /// Any [`KeyIndexError`]. The next start then rebuilds the index.
-    pub fn close(&self) -> Result<(), KeyIndexError> {
-        let Some(KeyIndexLocation { disk, dir }) = &self.config.location else { return Ok(()) };
-        self.is_closing.store(true, Ordering::Relaxed);
+    /// [`KeyIndexError::Disk`].
+    pub fn invalidate(&self, error: &KeyIndexError) -> Result<(), KeyIndexError> {
+        self.mark_failed(error);
+        // A checkpoint in progress would write the manifest again.
         let _writer = locked(&self.writer);
-        let payload = self.read(|open| {
-            let mut payload = open.marker.encode();
-            open.buffered_entries().for_each(|entry| entry.encode_to(&mut payload));
-            Ok(payload)
-        });
-        self.release();
-        // sled's files need no fsync: if a power failure loses a part of them, the digest no longer matches.
-        Ok(write_framed(disk.as_ref(), &dir.join(MARKER_FILE), MAGIC, VERSION, &payload?)?)
+        remove_manifest(&self.config.location)
+    }
+
+    /// Closes the index. Changes since the last checkpoint are lost, as in a crash.
+    pub fn close(&self) {
+        let (mut merges, _writer) = (locked(&self.merges), locked(&self.writer));
+        merges.clear();
+        let open = self.state.write().unwrap_or_else(PoisonError::into_inner).take();
+        drop(open);
     }
 
     /// Closes the index and deletes its directory.
@@ -298,16 +289,23 @@ impl KeyIndex {
     /// # Errors
     /// [`KeyIndexError::Disk`].
     pub fn discard(&self) -> Result<(), KeyIndexError> {
-        let _writer = locked(&self.writer);
-        self.release();
-        let Some(KeyIndexLocation { disk, dir }) = &self.config.location else { return Ok(()) };
-        Ok(disk.remove_dir_all(dir)?)
+        self.close();
+        let location = &self.config.location;
+        remove_manifest(location)?;
+        Ok(location.disk.remove_dir_all(&location.dir)?)
     }
 
-    fn release(&self) {
-        let open = self.state.write().unwrap_or_else(PoisonError::into_inner).take();
-        // sled flushes when it is dropped, which can panic after an earlier failure.
-        drop(std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| drop(open))));
+    fn buffer_capacity(&self) -> u64 {
+        (self.config.cache_bytes / CACHE_BYTES_PER_CHANGE).clamp(BUFFER_ENTRIES.0, BUFFER_ENTRIES.1)
+    }
+
+    fn cache_offsets(&self, open: &OpenIndex, offsets: impl IntoIterator<Item = (u128, u64)>) {
+        let mut cached = locked(&open.cached_offsets);
+        let is_full = cached.len() as u64 >= self.config.cache_bytes / CACHE_BYTES_PER_OFFSET;
+        let evicted = is_full.then(|| std::mem::take(&mut *cached));
+        cached.extend(offsets);
+        drop(cached);
+        drop(evicted);
     }
 
     fn hash(&self, table: TableId, key: &[u8]) -> u128 {
@@ -319,19 +317,24 @@ impl KeyIndex {
 
     fn read<T>(&self, read: impl FnOnce(&OpenIndex) -> Result<T, KeyIndexError>) -> Result<T, KeyIndexError> {
         let state = self.state.read().unwrap_or_else(PoisonError::into_inner);
-        let result = read(state.as_ref().filter(|_| !self.has_failed()).ok_or(KeyIndexError::Dropped)?);
-        if let Err(error @ (KeyIndexError::Corrupt(_) | KeyIndexError::Database(_))) = &result {
-            self.mark_failed(error);
-        }
-        result
+        self.fail_on_error(read(state.as_ref().filter(|_| !self.has_failed()).ok_or(KeyIndexError::Dropped)?))
     }
 
+    /// The caller holds `writer`.
     fn write<T>(
         &self,
         write: impl FnOnce(&mut OpenIndex) -> Result<T, KeyIndexError>,
     ) -> Result<T, KeyIndexError> {
         let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
         write(state.as_mut().ok_or(KeyIndexError::Dropped)?)
+    }
+
+    fn fail_on_error<T>(&self, result: Result<T, KeyIndexError>) -> Result<T, KeyIndexError> {
+        result.inspect_err(|error| {
+            if !error.is_transient() && !matches!(error, KeyIndexError::Dropped) {
+                self.mark_failed(error);
+            }
+        })
     }
 }
 
@@ -361,94 +364,65 @@ impl KeyChanges<'_> {
         }
         // Lookups get the lock between two chunks. They cannot be misled by a partial batch, because they read
         // the log itself from the previous `next_offset` on.
-        for chunk in changes.chunks(1024) {
+        for chunk in changes.chunks(INSERTIONS_PER_LOCK) {
             index.write(|open| {
-                open.buffer.extend(chunk.iter().map(|(hash, offset)| (*hash, (id, *offset))));
+                let buffer = &mut open.confirmed_table_mut(id)?.buffer;
+                let before = buffer.len();
+                buffer.extend(chunk.iter().copied());
+                open.buffered += (buffer.len() - before) as u64;
                 Ok(())
             })?;
         }
         index.write(|open| {
-            let table = open.marker.tables.get_mut(&id).ok_or(KeyIndexError::Dropped)?;
-            (table.start_offset, table.next_offset) = (offsets.start, offsets.end);
-            table.misplaced.count = table.misplaced.count.saturating_add_signed(added_keys);
-            table.misplaced.end_offset = table.misplaced.end_offset.max(misplaced_end);
-            Ok(*table)
+            let table = open.confirmed_table_mut(id)?;
+            table.start_offset = table.start_offset.max(offsets.start);
+            table.position.next_offset = offsets.end;
+            let misplaced = &mut table.position.misplaced;
+            misplaced.count = misplaced.count.saturating_add_signed(added_keys);
+            misplaced.end_offset = misplaced.end_offset.max(misplaced_end);
+            Ok(table.progress())
         })
     }
 }
 
 impl OpenIndex {
-    fn new(store: Box<dyn BucketStore>, marker: IndexMarker) -> Self {
-        Self { store, marker, buffer: BTreeMap::new(), recent_reads: Mutex::default(), disk_bytes: 0 }
+    fn confirmed_table(&self, id: TableId) -> Result<&OpenTable, KeyIndexError> {
+        self.manifest.tables.get(&id).filter(|table| table.is_confirmed).ok_or(KeyIndexError::Dropped)
     }
 
-    fn get_from_memory(&self, hash: u128) -> Option<Option<u64>> {
-        match self.buffer.get(&hash) {
-            Some((_, offset)) => Some(Some(*offset).filter(|offset| *offset != DELETED)),
-            None => locked(&self.recent_reads).get(&hash).copied(),
-        }
+    fn confirmed_table_mut(&mut self, id: TableId) -> Result<&mut OpenTable, KeyIndexError> {
+        self.manifest.tables.get_mut(&id).filter(|table| table.is_confirmed).ok_or(KeyIndexError::Dropped)
     }
 
-    fn buffered_entries(&self) -> impl Iterator<Item = Entry> {
-        self.buffer.iter().map(|(&hash, &(table, offset))| Entry { hash, table: table.0, offset })
+    fn get_from_memory(&self, table: &OpenTable, hash: u128) -> Option<u64> {
+        table.buffer.get(&hash).copied().or_else(|| locked(&self.cached_offsets).get(&hash).copied())
     }
 
-    /// Rewrites every bucket that has a buffered change, without its obsolete entries, until `stop` is set.
-    /// Returns the new marker and the size of the files.
-    fn merge(&self, stop: &AtomicBool) -> Result<(IndexMarker, u64), KeyIndexError> {
-        let is_live = |entry: &Entry| {
-            let table = self.marker.tables.get(&TableId(entry.table));
-            entry.offset != DELETED && table.is_some_and(|table| entry.offset >= table.start_offset)
-        };
-        let (mut marker, mut changes) = (self.marker.clone(), self.buffered_entries().peekable());
-        while let Some(bucket) = changes.peek().map(|first| bucket_for(first.hash)) {
-            let changed: Vec<Entry> =
-                std::iter::from_fn(|| changes.next_if(|change| bucket_for(change.hash) == bucket)).collect();
-            let stored = self.store.get(bucket)?;
-            let mut merged = Vec::with_capacity(stored.len() + changed.len() * ENTRY_LEN);
-            for entry in decode_bucket(&stored)? {
-                if is_live(&entry) && changed.iter().all(|change| change.hash != entry.hash) {
-                    entry.encode_to(&mut merged);
-                } else {
-                    marker.digest.remove(&entry);
-                    marker.add_entries(TableId(entry.table), -1);
-                }
-            }
-            for entry in changed.iter().filter(|change| is_live(change)) {
-                entry.encode_to(&mut merged);
-                marker.digest.add(entry);
-                marker.add_entries(TableId(entry.table), 1);
-            }
-            self.store.put(bucket, merged)?;
-            if stop.load(Ordering::Relaxed) {
-                break;
-            }
-        }
-        Ok((marker, self.store.flush()?))
+    fn drop_table(&mut self, id: TableId) {
+        let Some(table) = self.manifest.tables.remove(&id) else { return };
+        self.buffered -= table.buffer.len() as u64;
+        self.replaced.extend(table.runs.iter().map(|stored| stored.run));
+        self.is_manifest_outdated = true;
+    }
+
+    fn allocate_run(&mut self) -> Run {
+        self.manifest.next_run += 1;
+        Run { id: RunId { number: self.manifest.next_run - 1, salt: self.salt }, ..Run::default() }
+    }
+
+    /// Returns all runs that take space.
+    fn stored_runs(&self) -> impl Iterator<Item = &Run> {
+        self.manifest.runs().map(|stored| &stored.run).chain(&self.replaced).chain(&self.removable)
+    }
+
+    fn database_blocks(&self) -> u64 {
+        self.stored_runs().filter(|run| !run.is_file).map(|run| run.blocks).sum()
     }
 }
 
-/// Opens the database of a clean shutdown. The marker is removed first, so a crash leaves none.
-fn reopen(
-    KeyIndexLocation { disk, dir }: &KeyIndexLocation,
-    cache_bytes: u64,
-) -> Result<OpenIndex, KeyIndexError> {
-    let path = dir.join(MARKER_FILE);
-    let (_, payload) = read_framed(disk.as_ref(), &path, MAGIC)
-        .ok()
-        .filter(|(version, _)| *version == VERSION)
-        .ok_or(KeyIndexError::Corrupt("there is no valid marker of a clean shutdown"))?;
-    let mut rest = &payload[..];
-    let marker = IndexMarker::decode(&mut rest).ok_or(KeyIndexError::Corrupt("the marker is truncated"))?;
-    let buffer =
-        decode_bucket(rest)?.map(|entry| (entry.hash, (TableId(entry.table), entry.offset))).collect();
-    disk.remove(&path)?;
-    disk.sync_dir(dir)?;
-    let store = SledBucketStore::open(&dir.join(DATABASE_DIR), cache_bytes)?;
-    if store.compute_digest()? != marker.digest {
-        return Err(KeyIndexError::Corrupt("the entries differ from those at shutdown"));
-    }
-    Ok(OpenIndex { buffer, ..OpenIndex::new(Box::new(store), marker) })
+/// Merges drop the entries below the start offset, which can uncover older entries of their keys.
+fn live_offset(table: &OpenTable, offset: u64) -> Option<u64> {
+    (table.start_offset..DELETED).contains(&offset).then_some(offset)
 }
 
 #[cfg(test)]

@@ -1,26 +1,37 @@
 //! The disposable index that maps the keys of compacted topics to offsets.
 //!
-//! A broker has one [`KeyIndex`], with one table per indexed replica. The log is the only copy of the data, so
-//! the response to every problem is to delete the index and build it again.
+//! A broker has one [`KeyIndex`], with one table per indexed replica. A table is a write buffer and a list of
+//! immutable sorted runs. See `docs/adr/0032-the-key-index-is-sorted-runs.md`.
 //!
 //! ```text
 //! key-index/
-//!   db/       the sled database: buckets of key hashes and offsets
-//!   marker    the tables and the write buffer; written by a clean shutdown, and removed at startup
+//!   manifest   the tables and their runs, as of the last checkpoint
+//!   db/        the sled database: the runs that checkpoints write, and small merged runs
+//!   N.run      one large merged run
 //! ```
 //!
 //! **Invariant:** sled bypasses [`disk::Disk`], and therefore encryption, so its files contain no key and no
-//! value. Keys are hashed with a secret that is stored only in the marker, which is written through `Disk`.
+//! value. Keys are hashed with a secret that is stored only in the manifest, which is written through `Disk`.
 //!
-//! **Invariant:** a database is reused only if it has a marker, and its entries match the digest in that
-//! marker. sled can silently recover an older state from a corrupt file.
+//! **Invariant:** a missing block is an error, never an absent key, and a block's checksum covers its identity. sled can
+//! silently recover an older state, and an operator can restore an older file.
+//!
+//! **Invariant:** a table that was read from the disk serves no lookup until the caller has found its [`LogAnchor`] in
+//! the log. The log may have lost the indexed records, and may have other records at their offsets.
 
-mod bucket;
-mod bucket_store;
+mod block;
 mod error;
 mod index;
-mod marker;
+mod manifest;
+mod merge;
+mod recovery;
+mod run;
+mod run_filter;
+mod run_store;
+mod table;
 
 pub use error::KeyIndexError;
-pub use index::{KeyChanges, KeyIndex, KeyIndexConfig, KeyIndexLocation, KeyIndexSize};
-pub use marker::{MisplacedKeys, ReplicaKey, Table, TableId};
+pub use index::{KeyChanges, KeyIndex, KeyIndexConfig, KeyIndexSize};
+pub use manifest::remove_manifest;
+pub use run_store::KeyIndexLocation;
+pub use table::{LogAnchor, MisplacedKeys, ReplicaKey, Table, TableId};

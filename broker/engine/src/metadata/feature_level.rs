@@ -217,6 +217,8 @@ features! {
     RECORD_ERASURE = 17, "records that are deleted from the middle of a segment free their space, and are erased";
     FOLLOWER_PACING = crate::raft::FOLLOWER_PACING_LEVEL, "the heaviest writers wait for a follower whose volume is at its limit";
     PRIORITY_OF_FOLLOW_UP_COPIES = 17, "a leader serves the end of a catch-up before its background work";
+    /// Older brokers do not report the progress of their index. Two newer ones do so at any level.
+    KEY_INDEX_READINESS = 17, "leadership returns to a broker only once its key index can serve lookups";
 }
 
 /// The released builds, each with the highest level that it supports. Every release adds an entry. All of them

@@ -12,8 +12,8 @@ use partition_log::TailCacheBudget;
 use tokio::time::Instant;
 use wire::ids::{PartitionIndex, RaftGroupId, ReplicaId, TopicId};
 
-use super::keys::index_state::KeyIndexStats;
-use super::keys::indexer;
+use super::keys::index_state::{KeyIndexBuild, KeyIndexStats};
+use super::keys::{index_files, index_readiness, indexer};
 use super::lifecycle::{gap_report, reconcile, retired_replica_cleanup, unclean_start};
 use super::manager_context::{PartitionManagerArgs, PartitionManagerContext};
 use super::mirror::write_mode_sync;
@@ -61,6 +61,7 @@ impl PartitionManager {
         tasks.spawn("partition-moves", group_reconfiguration::run(shared.clone(), stop.clone()));
         tasks.spawn("partition-compaction", compaction_scheduler::run(shared.clone(), stop.clone()));
         tasks.spawn("key-indexer", indexer::run(shared.clone(), stop.clone()));
+        tasks.spawn_until_stopped("key-index-readiness", index_readiness::run(shared.clone()));
         tasks.spawn("transaction-ends", marker_writer::run(shared.clone(), stop.clone()));
         tasks.spawn("write-mode-sync", write_mode_sync::run(shared.clone(), stop.clone()));
         tasks.spawn("partition-retention", retention::run(shared.clone(), stop.clone()));
@@ -156,6 +157,12 @@ impl PartitionManager {
     #[must_use]
     pub fn key_index_stats(&self) -> KeyIndexStats {
         indexer::collect_stats(&self.0)
+    }
+
+    /// Returns the replicas whose key index has been unable to serve lookups for some time, if there are any.
+    #[must_use]
+    pub fn key_index_build(&self) -> Option<KeyIndexBuild> {
+        index_readiness::lasting_build(&self.0)
     }
 
     /// The memory budget for caching the newest records of all partitions.
@@ -291,7 +298,7 @@ impl PartitionManager {
         let closed = self.all().into_iter().map(|replica| self.0.groups.close(replica.group()));
         futures::future::join_all(closed).await;
         unclean_start::record_clean_stop(&self.0).await;
-        indexer::close(&self.0).await;
+        index_files::close(&self.0).await;
         flushed
     }
 }

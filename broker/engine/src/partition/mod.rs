@@ -46,7 +46,7 @@ pub use fetch::client_fetch_stats::{CompletedFetchSample, FetchClientStats, Fetc
 pub use fetch::high_watermark::OffsetWatermark;
 pub use fetch::log_requests::ProducerDescription;
 pub use fetch::request_response_types::{FetchResult, Isolation, ListedOffset, OffsetSpec};
-pub use keys::index_state::KeyIndexStats;
+pub use keys::index_state::{KeyIndexBuild, KeyIndexStats};
 pub use keys::key_search::EXPIRES_AT_HEADER;
 pub use keys::listing::{KeyScan, KeyScanPage, KeyScanPosition};
 pub use leader_epoch::leader_epoch;

@@ -1,29 +1,29 @@
 //! The background task that opens, fills and discards this broker's key index.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use key_index::{KeyIndex, KeyIndexConfig, KeyIndexError, KeyIndexLocation, ReplicaKey};
-use raft_store::data_dir_layout;
+use key_index::{KeyIndex, KeyIndexError};
+use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 use wire::ids::{Offset, PartitionIndex};
 use wire::murmur2::partition_for_key;
 use wire::record::{BatchHeader, keys};
 
-use super::index_state::{IndexedPrefix, KeyIndexStats};
+use super::index_files;
+use super::index_state::{IndexedPrefix, KeyIndexStats, indexed_replicas, unindexed_start};
 use super::log_scan::KeySearchError;
 use super::record_cache::RecordCache;
-use crate::config::StorageMode;
+use super::table_assignment::TableAssignment;
 use crate::partition::fetch::request_response_types::FetchResult;
 use crate::partition::manager_context::PartitionManagerContext;
 use crate::partition::replica::Replica;
 use crate::partition::storage::disk_guard::DiskSpaceState;
-use crate::runtime::{TaskSubject, WalDriver, format_error_chain};
+use crate::runtime::{TaskSubject, format_error_chain};
 
 /// Size of the records that are indexed in one step, before the next replica gets its turn.
 const STEP_BYTES: usize = 1 << 20;
@@ -39,6 +39,12 @@ const MAX_LINGERS: u32 = 5;
 const MIN_STEP_RECORDS: u64 = 48;
 /// Interval between checks of the disk and of the index, and the backoff after a failed read of a log.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Replaces `CHECK_INTERVAL` while a table waits for its log, or a full write buffer for its checkpoint.
+const BLOCKED_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// The time after which changes are saved although the write buffer is not full. It grows with the number of tables,
+/// because each checkpoint lists them all.
+const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);
+const CHECKPOINT_INTERVAL_PER_TABLE: Duration = Duration::from_millis(10);
 /// Backoff after the index could not be opened or was discarded.
 const REOPEN_BACKOFF: Duration = Duration::from_secs(2);
 /// Minimum age of an index that is discarded because of its size, so that rebuilding cannot become a loop.
@@ -50,14 +56,17 @@ pub(crate) async fn run(shared: Arc<PartitionManagerContext>, stop: Cancellation
         // Until all replicas are open, the tables of the missing ones would be dropped.
         drop(shared.ready.subscribe().wait_for(|ready| *ready).await);
         loop {
-            if indexed_replicas(&shared).is_empty() {
-                discard(&shared).await;
+            let replicas = Vec::from_iter(indexed_replicas(&shared).into_values());
+            let is_unused = replicas.is_empty();
+            shared.key_index.replicas.send_replace(replicas);
+            if is_unused {
+                index_files::discard(&shared).await;
                 shared.key_index.replicas_changed.notified().await;
-            } else if shared.disk_guard.rejects_produce() && !has_index_files(&shared).await {
+            } else if shared.disk_guard.rejects_produce() && !index_files::exist(&shared).await {
                 sleep(CHECK_INTERVAL).await;
             } else {
                 let result = open_and_follow(&shared).await;
-                discard(&shared).await;
+                index_files::discard(&shared).await;
                 shared.tasks.failures().record("building the key index", TaskSubject::Broker, &result);
                 if let Err(reason) = result {
                     tracing::warn!(reason, "discarded the key index");
@@ -74,17 +83,6 @@ pub(crate) async fn run(shared: Arc<PartitionManagerContext>, stop: Cancellation
     }
 }
 
-/// Closes the index so that the next start can reuse it. The indexer must have stopped.
-pub(crate) async fn close(shared: &PartitionManagerContext) {
-    let Some(index) = shared.key_index.open.swap(None) else { return };
-    if let Err(error) = shared.env.io.run(move || index.close()).await {
-        tracing::warn!(
-            error = format_error_chain(&error),
-            "failed to save the key index; it will be rebuilt"
-        );
-    }
-}
-
 pub(crate) fn collect_stats(shared: &PartitionManagerContext) -> KeyIndexStats {
     let size = shared.key_index.get().map(|index| index.size()).unwrap_or_default();
     let lag =
@@ -97,89 +95,68 @@ pub(crate) fn collect_stats(shared: &PartitionManagerContext) -> KeyIndexStats {
     }
 }
 
-fn replica_key(replica: &Replica) -> ReplicaKey {
-    let (topic, image) = (replica.core().topic, replica.core().metadata.image());
-    let partitions = image.topic_by_id(topic).map_or(1, |topic| topic.partitions.len());
-    let partition_count = u32::try_from(partitions).unwrap_or(u32::MAX);
-    ReplicaKey { topic: topic.0.as_u128(), replica: replica.id().0, partition_count }
-}
-
-fn indexed_replicas(shared: &PartitionManagerContext) -> BTreeMap<ReplicaKey, Arc<Replica>> {
-    let is_indexed = |replica: &Arc<Replica>| {
-        replica.cleanup_policy().has_key_index && !replica.core().deleted.load(Ordering::Relaxed)
-    };
-    let with_key = |replica: Arc<Replica>| (replica_key(&replica), replica);
-    shared.replicas.all_by_group().into_iter().filter(is_indexed).map(with_key).collect()
-}
-
-/// Returns the directory of the index, or `None` if the broker's disk is not real, so that sled cannot use it.
-fn location(shared: &PartitionManagerContext) -> Option<KeyIndexLocation> {
-    let is_real = shared.storage.mode == StorageMode::Disk && shared.env.wal == WalDriver::Thread;
-    let dir = data_dir_layout::key_index_dir(&shared.root);
-    is_real.then(|| KeyIndexLocation { disk: shared.env.disk.clone(), dir })
-}
-
-async fn has_index_files(shared: &PartitionManagerContext) -> bool {
-    let Some(KeyIndexLocation { disk, dir }) = location(shared) else { return false };
-    shared.env.io.run(move || disk.exists(&dir)).await
-}
-
-/// Closes the index, if it is open, and deletes its files.
-async fn discard(shared: &PartitionManagerContext) {
-    let (index, location) = (shared.key_index.open.swap(None), location(shared));
-    if index.is_none() && !has_index_files(shared).await {
-        return;
-    }
-    shared.replicas.all_by_group().iter().for_each(|replica| _ = replica.core().indexed.send_replace(None));
-    let discarded = shared.env.io.run(move || match (index, location) {
-        (Some(index), _) => index.discard(),
-        (None, Some(KeyIndexLocation { disk, dir })) => Ok(disk.remove_dir_all(&dir)?),
-        (None, None) => Ok(()),
-    });
-    if let Err(error) = discarded.await {
-        tracing::warn!(error = format_error_chain(&error), "failed to delete the key index");
-    }
-}
-
-async fn open(shared: &PartitionManagerContext) -> Result<Arc<KeyIndex>, KeyIndexError> {
-    let config =
-        KeyIndexConfig { location: location(shared), cache_bytes: shared.storage.key_index_cache_bytes };
-    let secret = shared.env.random.bytes();
-    let index = Arc::new(shared.env.io.run(move || KeyIndex::open(config, secret)).await?);
-    shared.key_index.open.store(Some(index.clone()));
-    Ok(index)
-}
-
 /// Opens the index and keeps it current until no replica is indexed.
 ///
 /// # Errors
 /// The reason why the index must be discarded.
 async fn open_and_follow(shared: &PartitionManagerContext) -> Result<(), String> {
-    let describe = |error: KeyIndexError| format_error_chain(&error);
-    let mut index = open(shared).await.map_err(describe)?;
     let records = Arc::new(RecordCache::new(shared.storage.key_index_cache_bytes));
-    let opened = Instant::now();
-    let mut replicas = assign_tables(shared, &index, &records).await.map_err(describe)?;
-    let mut last_backlog = None;
-    while !replicas.is_empty() {
+    let mut verification: Option<oneshot::Sender<bool>> = None;
+    loop {
+        let index = index_files::open(shared, verification.is_some()).await.map_err(describe)?;
+        if let Some(response) = verification {
+            _ = response.send(index.has_lost_runs());
+        }
+        verification = tokio::select! {
+            biased;
+            error = index_files::maintain(shared, &index) => return Err(describe(error)),
+            requested = follow(shared, &index, &records) => requested?,
+        };
+        if verification.is_none() {
+            return Ok(());
+        }
+        shared
+            .replicas
+            .all_by_group()
+            .iter()
+            .for_each(|replica| _ = replica.core().indexed.send_replace(None));
+        index_files::close(shared).await;
+    }
+}
+
+/// Indexes new records until no replica is indexed, or until a verification is requested, which it returns.
+async fn follow(
+    shared: &PartitionManagerContext,
+    index: &Arc<KeyIndex>,
+    records: &Arc<RecordCache>,
+) -> Result<Option<oneshot::Sender<bool>>, String> {
+    let (opened, mut tables) = (Instant::now(), TableAssignment::new(index.clone(), records.clone()));
+    tables.update(shared).await.map_err(describe)?;
+    let (mut last_backlog, mut last_checkpoint) = (None, opened);
+    while tables.table_count() > 0 {
         if index.has_failed() {
             return Err("the key index has failed".to_owned());
         } else if shared.disk_guard.space_state() == DiskSpaceState::Critical {
             return Err("the disk is almost full".to_owned());
-        } else if opened.elapsed() > MIN_AGE_IF_BLOATED && index.size().is_bloated() {
-            return Err("the key index files are much larger than the entries that they hold".to_owned());
         }
-        let verification = disk::locked(&shared.key_index.verification).take();
-        if let Some(response) = verification.filter(|_| location(shared).is_some()) {
-            replicas.iter().for_each(|replica| _ = replica.core().indexed.send_replace(None));
-            close(shared).await;
-            index = open(shared).await.map_err(describe)?;
-            replicas = assign_tables(shared, &index, &records).await.map_err(describe)?;
-            _ = response.send(index.is_rebuilt());
+        if let Some(response) = disk::locked(&shared.key_index.verification).take() {
+            return Ok(Some(response));
         }
-        let (has_progress, caught_up) = index_round(shared, &index, &replicas).await.map_err(describe)?;
+        tables.confirm(shared).await.map_err(describe)?;
+        let table_count = u32::try_from(tables.table_count()).unwrap_or(u32::MAX);
+        let interval = CHECKPOINT_INTERVAL + CHECKPOINT_INTERVAL_PER_TABLE * table_count;
+        if last_checkpoint.elapsed() >= interval && !index.is_buffer_full() {
+            index_files::checkpoint(shared, index).await.map_err(describe)?;
+            last_checkpoint = Instant::now();
+            if opened.elapsed() > MIN_AGE_IF_BLOATED && index.size().is_bloated {
+                return Err("the key index files are much larger than the entries that they hold".to_owned());
+            }
+        }
+        let (has_progress, caught_up) =
+            index_round(shared, index, &tables.replicas).await.map_err(describe)?;
+        let is_blocked = tables.has_unconfirmed() || index.is_buffer_full();
         let wait = async {
-            if has_progress && caught_up.len() < replicas.len() {
+            if has_progress && caught_up.len() < tables.replicas.len() {
                 last_backlog = Some(Instant::now());
                 return tokio::task::yield_now().await;
             }
@@ -188,7 +165,7 @@ async fn open_and_follow(shared: &PartitionManagerContext) -> Result<(), String>
             tokio::select! {
                 biased;
                 Some(()) = writes.next() => linger(&caught_up, linger_delay(last_backlog)).await,
-                () = sleep(CHECK_INTERVAL) => {}
+                () = sleep(if is_blocked { BLOCKED_CHECK_INTERVAL } else { CHECK_INTERVAL }) => {}
             }
         };
         let has_changed = tokio::select! {
@@ -197,10 +174,14 @@ async fn open_and_follow(shared: &PartitionManagerContext) -> Result<(), String>
             () = wait => false,
         };
         if has_changed {
-            replicas = assign_tables(shared, &index, &records).await.map_err(describe)?;
+            tables.update(shared).await.map_err(describe)?;
         }
     }
-    Ok(())
+    Ok(None)
+}
+
+fn describe(error: KeyIndexError) -> String {
+    format_error_chain(&error)
 }
 
 fn linger_delay(last_backlog: Option<Instant>) -> Duration {
@@ -217,37 +198,6 @@ async fn linger(replicas: &[(Arc<Replica>, Offset)], delay: Duration) {
     }
 }
 
-/// Gives every indexed replica a table, and returns those replicas.
-async fn assign_tables(
-    shared: &PartitionManagerContext,
-    index: &Arc<KeyIndex>,
-    records: &Arc<RecordCache>,
-) -> Result<Vec<Arc<Replica>>, KeyIndexError> {
-    let replicas = indexed_replicas(shared);
-    records.retain_groups(&replicas.values().map(|replica| replica.group().0).collect());
-    let ends: BTreeMap<ReplicaKey, u64> =
-        replicas.iter().map(|(key, replica)| (*key, replica.last_stable_offset().0)).collect();
-    // The index's lock waits for lookups that are reading from the disk.
-    let task_index = index.clone();
-    let tables = shared.env.io.run(move || task_index.assign_tables(&ends)).await?;
-    let mut prefixes = BTreeMap::new();
-    for (id, table) in tables {
-        let prefix = IndexedPrefix {
-            index: index.clone(),
-            records: records.clone(),
-            table: id,
-            end: Offset(table.next_offset),
-            partition_count: table.replica.partition_count,
-            misplaced: table.misplaced,
-        };
-        prefixes.insert(table.replica, prefix);
-    }
-    for replica in shared.replicas.all_by_group() {
-        replica.core().indexed.send_replace(prefixes.remove(&replica_key(&replica)));
-    }
-    Ok(replicas.into_values().collect())
-}
-
 /// Runs one step for each replica that has unindexed records. Returns whether any step succeeded, and the
 /// replicas that have caught up, with their indexed offsets.
 async fn index_round(
@@ -258,12 +208,11 @@ async fn index_round(
     let (mut has_progress, mut caught_up) = (false, Vec::new());
     for replica in replicas {
         if index.is_buffer_full() {
-            if shared.disk_guard.rejects_produce() {
-                // The index still serves lookups, but must not take the remaining space from the logs.
+            // The index still serves lookups, but must neither take the remaining space from the logs nor outrun its merges.
+            let must_wait = shared.disk_guard.rejects_produce() || index.has_merge_backlog();
+            if must_wait || !index_files::checkpoint(shared, index).await? {
                 return Ok((false, Vec::new()));
             }
-            let index = index.clone();
-            shared.env.io.run(move || index.merge_buffer()).await?;
         }
         let committed_end = replica.last_stable_offset();
         if unindexed_start(replica) < committed_end {
@@ -278,11 +227,6 @@ async fn index_round(
         caught_up.extend((end >= committed_end).then(|| (replica.clone(), end)));
     }
     Ok((has_progress, caught_up))
-}
-
-fn unindexed_start(replica: &Replica) -> Offset {
-    let indexed_end = replica.core().indexed.borrow().as_ref().map_or(Offset(0), |indexed| indexed.end);
-    indexed_end.max(replica.log_start())
 }
 
 /// Indexes the next committed records of a replica. The error is the reason why it made no progress.

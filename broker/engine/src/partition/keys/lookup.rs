@@ -115,6 +115,9 @@ impl Replica {
                     Err(KeySearchError::IndexBehind | KeySearchError::WouldBlock) => {
                         self.describe_index_lag(start)
                     }
+                    Err(KeySearchError::Index(error)) if error.is_transient() => {
+                        "the broker has too many open files to read the key index"
+                    }
                     Err(KeySearchError::Index(_)) => "the key index is being rebuilt",
                     Err(KeySearchError::Log(error)) => return Err(self.storage_fault(&reader, &error).await),
                     Err(KeySearchError::Record(error)) => return Err(error.into()),

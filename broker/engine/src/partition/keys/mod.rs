@@ -9,14 +9,18 @@
 
 mod conditional_write;
 pub(crate) mod guard_check;
+pub(crate) mod index_files;
+pub(crate) mod index_readiness;
 pub(crate) mod index_state;
 pub(crate) mod indexer;
 pub(crate) mod key_search;
 pub(crate) mod listing;
+mod log_anchor;
 mod log_scan;
 mod lookup;
 mod misplaced_keys;
 pub(crate) mod read_index_rounds;
 pub(crate) mod record_cache;
+mod table_assignment;
 pub(crate) mod write_pipeline;
 pub(crate) mod write_throttle;

@@ -12,6 +12,7 @@ use wire::ids::{RaftGroupId, ReplicaId};
 use super::leader_transfer_backoff::LeaderTransferBackoff;
 use crate::metadata::feature_level::LEASE_TRANSFER;
 use crate::metadata::image::{MetadataImage, Partition};
+use crate::partition::keys::index_readiness::{is_index_behind, lacks_index};
 use crate::partition::manager_context::PartitionManagerContext;
 use crate::partition::replica::Replica;
 use crate::raft::{DiskStatus, PeerLiveness, RaftGroupStatus, ServiceState};
@@ -113,6 +114,7 @@ pub(super) fn transfer_target(
     if damage.is_peer_damaged(preferred)
         || peers.disk_status(broker) != DiskStatus::Normal
         || !peers.accepts_leadership(broker, replica.group())
+        || preferred != replica.id() && lacks_index(shared, replica, broker) && !is_index_behind(replica)
     {
         return None;
     }
@@ -123,7 +125,8 @@ pub(super) fn transfer_target(
 }
 
 /// Picks the transfer target for a leader that must step down: the preferred replica if it is eligible,
-/// otherwise the most up-to-date one. Demoted, withdrawn and then damaged replicas come last.
+/// otherwise the most up-to-date one. Replicas that lack their key index, and then demoted, withdrawn and damaged
+/// ones come last.
 pub(crate) fn best_successor(
     shared: &PartitionManagerContext,
     image: &MetadataImage,
@@ -136,13 +139,17 @@ pub(crate) fn best_successor(
         .filter(|id| *id != status.replica && partition.removing != Some(*id))
         .filter(|id| can_lead(shared, image, partition, status, *id))
         .collect();
-    let log = shared.log(partition.group);
-    candidates.sort_by_key(|id| {
+    let (log, leader) = (shared.log(partition.group), shared.replicas.get_by_group(partition.group));
+    candidates.sort_by_cached_key(|id| {
         (
             log.as_ref().is_some_and(|log| log.damage.is_peer_damaged(*id)),
             partition.replica(*id).map(|replica| {
                 shared.groups.peers().service_state(replica.broker).max(ServiceState::Impaired)
             }),
+            leader
+                .as_ref()
+                .zip(partition.replica(*id))
+                .is_some_and(|(leader, to)| lacks_index(shared, leader, to.broker)),
             *id != partition.preferred,
             std::cmp::Reverse(status.matched.get(id).copied().flatten()),
         )

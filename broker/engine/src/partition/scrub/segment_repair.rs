@@ -8,7 +8,6 @@
 
 use std::ops::Range;
 
-use key_index::KeyIndexError;
 use partition_log::{LogError, SegmentInfo, SegmentRebuild};
 use wire::ids::Offset;
 use wire::record::marker;
@@ -17,6 +16,7 @@ use super::copies::{RangeLookup, RecordSource};
 use super::pass::ScrubError;
 use super::report::{FindingState, OffsetSpan, ScrubFinding};
 use super::scrubber::{ReplicaScrubber, relative_path};
+use crate::partition::keys::index_files;
 use crate::partition::storage::flush::{FlushScope, flush_replicas};
 use crate::partition::storage::segment_quarantine::quarantine_original;
 use crate::runtime::DiskWork;
@@ -276,7 +276,8 @@ impl ReplicaScrubber<'_> {
         rebuild: SegmentRebuild,
         changes_records: bool,
     ) -> Result<Option<String>, ScrubError> {
-        let group = self.log.group();
+        // The first call covers a crash, and the second an index that was built in between.
+        self.invalidate_key_index(changes_records).await?;
         let entry = self
             .with_files(move |log| {
                 let entry = if changes_records { quarantine_original(log, &rebuild)? } else { None };
@@ -286,13 +287,19 @@ impl ReplicaScrubber<'_> {
                 Ok(entry)
             })
             .await?;
-        let has_key_index =
-            self.shared.metadata.image().group(group).is_some_and(|(topic, _)| topic.has_key_index());
-        if let Some(index) = self.shared.key_index.get().filter(|_| changes_records && has_key_index) {
-            index.mark_failed(&KeyIndexError::Corrupt("a repair has changed indexed records"));
-        }
+        let invalidated = self.invalidate_key_index(changes_records).await;
         Box::pin(self.persist()).await?;
-        Ok(entry.map(|entry| relative_path(self.shared, &entry)))
+        invalidated.map(|()| entry.map(|entry| relative_path(self.shared, &entry)))
+    }
+
+    async fn invalidate_key_index(&self, changes_records: bool) -> Result<(), ScrubError> {
+        let image = self.shared.metadata.image();
+        if !changes_records || !image.group(self.log.group()).is_some_and(|(topic, _)| topic.has_key_index())
+        {
+            return Ok(());
+        }
+        let invalidated = index_files::invalidate(self.shared).await;
+        invalidated.map_err(|error| ScrubError::Failed(crate::runtime::format_error_chain(&error)))
     }
 
     /// Stores the state that references the new segment, and deletes the old files. A replica that is not open yet

@@ -178,6 +178,9 @@ pub(super) async fn start_with_store(
     };
     let metadata = Metadata::start(parts).await.unwrap();
     let storage = StorageConfig {
+        // Keeps sled away from the real disk.
+        mode: crate::config::StorageMode::Memory,
+        key_index_cache_bytes: 1024,
         flush_interval_ms: 200,
         reject_free_bytes: spec.reserve,
         reject_free_percent: 50,

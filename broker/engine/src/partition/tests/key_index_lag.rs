@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use futures::FutureExt as _;
-use key_index::{KeyIndex, KeyIndexConfig, ReplicaKey};
+use key_index::{KeyIndex, KeyIndexConfig, KeyIndexLocation, ReplicaKey};
 use wire::record::{BatchHeader, Compression, RecordBatchBuilder};
 
 use super::*;
@@ -23,7 +23,10 @@ async fn write(replica: &Replica, records: usize, value_bytes: usize) {
 
 /// Gives the replica an index that stays at `end`, because the indexer ignores a topic without `key_index`.
 fn stall_index_at(replica: &Replica, end: u64) {
-    let index = KeyIndex::open(KeyIndexConfig { location: None, cache_bytes: 1024 }, [0; 32]).unwrap();
+    let disk = Arc::new(FaultyDisk::without_crashes());
+    let location = KeyIndexLocation { disk, dir: "/key-index".into(), has_database: false };
+    let index =
+        KeyIndex::open(KeyIndexConfig { location, cache_bytes: 1024, verifies_all: false }, [0; 32]).unwrap();
     let replicas = [(ReplicaKey { topic: 1, replica: 1, partition_count: 1 }, 0)].into();
     let (table, state) = index.assign_tables(&replicas).unwrap().pop_first().unwrap();
     let prefix = IndexedPrefix {

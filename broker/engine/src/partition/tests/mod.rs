@@ -8,6 +8,7 @@ mod first_election;
 mod harness;
 mod initial_offset;
 mod key_index_lag;
+mod key_index_recovery;
 mod leader_transfers;
 mod lost_disk;
 mod lost_majority;

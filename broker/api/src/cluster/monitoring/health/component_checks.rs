@@ -21,7 +21,7 @@ use super::catch_up_progress::catch_up_conditions;
 use super::component_status::{ComponentHealth, format_timestamp, with_partition};
 use super::last_minute_checks::LastMinuteCounterDeltas;
 use super::storage_sample::StorageSample;
-use super::{broken_links, certificates, clock, remote_storage, stored_data};
+use super::{broken_links, certificates, clock, key_index_build, remote_storage, stored_data};
 use crate::{Api, ApiDependencies};
 
 /// Producers are throttled once the write-ahead log exceeds this percentage of its size limit.
@@ -227,6 +227,7 @@ impl Api {
                     .with_scope(Local)
             })
             .report(failed)
+            .report(self.access.deps().partitions.key_index_build().map(key_index_build::condition))
             .report(
                 progress
                     .iter()

@@ -8,6 +8,7 @@ mod clock;
 mod component_checks;
 mod component_status;
 mod history;
+mod key_index_build;
 mod last_minute_checks;
 mod limits;
 mod metrics_output;
