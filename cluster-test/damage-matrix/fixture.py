@@ -22,6 +22,8 @@ AWAITED_FILES = [
     "groups/*/*/*.sealed",
     "groups/*/*/compacted-*",
     "groups/*/*/log-start.floor",
+    "key-index/manifest",
+    "key-index/*.run",
 ]
 DOWNLOADED_SEGMENTS = f"{FOLLOWER}/groups/*/*/incoming/*.sealed"
 # At the lowest rate limit, copying them takes several seconds.

@@ -31,7 +31,7 @@ class Workload:
     """The acknowledged state. A check raises AssertionError if the cluster returns anything else."""
 
     records: dict[str, dict[int, str]] = field(default_factory=lambda: defaultdict(dict))
-    keys: dict[str, str] = field(default_factory=dict)
+    keys: dict[str, str | None] = field(default_factory=dict)
     committed_offsets: dict[str, int] = field(default_factory=dict)
     acknowledged_jobs: set[str] = field(default_factory=set)
     rounds: list[str] = field(default_factory=list)
@@ -72,12 +72,23 @@ class Workload:
             key = {"Idempotency-Key": name + message["topic"]}
             eventually(partial(cluster.call, "messages", message | {"value": name}, key))
         self.keys |= {"newest": name, f"{name}-table-7": f"{name}-table-7"}
+        self.change_older_keys(cluster, name)
         eventually(lambda: self.commit_offset(cluster, name))
         schema = {"type": "record", "name": name, "fields": []}
         cluster.create(f"/subjects/{name}/versions", {"schema": json.dumps(schema)})
         cluster.create("users", {"name": name, "password": PASSWORD})
         eventually(lambda: self.check_queue(cluster, (f"{name}-jobs-0", f"{name}-jobs-2")))
         self.rounds.append(name)
+
+    def change_older_keys(self, cluster: IsolatedCluster, name: str) -> None:
+        """Update and delete a key of the previous round for good, so an index that loses a run is outdated."""
+        changes: dict[str, str | None] = {f"{name}-{use}": f"{name}-{use}" for use in ("updated", "deleted")}
+        for previous in self.rounds[-1:]:
+            changes |= {f"{previous}-updated": f"{name}-update", f"{previous}-deleted": None}
+        for key, value in changes.items():
+            message = {"topic": "table", "key": key, "value": value}
+            eventually(partial(cluster.call, "messages", message, {"Idempotency-Key": name + key}))
+        self.keys |= changes
 
     def write_large_record(self, cluster: IsolatedCluster) -> None:
         """Write a record that segments can leave in a WAL file."""
@@ -176,11 +187,12 @@ class Workload:
 
 
 def read_topic(cluster: IsolatedCluster, topic: str) -> dict[int, str]:
-    """Return the values of a topic by offset."""
+    """Return the values of a topic by offset, without tombstones."""
     page: Document = {"next": "earliest"}
     values: dict[int, str] = {}
     while start := page["next"]:
         page = cluster.call(f"topics/{topic}/messages?limit=10000&from={start}")
         require(page["next"] != start, f"the read of {topic} makes no progress")
-        values |= {message["offset"]: message["value"] for message in page["messages"]}
+        messages = (message for message in page["messages"] if message.get("value") is not None)
+        values |= {message["offset"]: message["value"] for message in messages}
     return values

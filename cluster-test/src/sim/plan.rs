@@ -182,8 +182,8 @@ impl StorageSettings {
         let converts_segments = self.converts_segments && boot_number.is_multiple_of(2);
         storage.write_once_bytes = if converts_segments { u64::MAX } else { self.write_once_bytes };
         storage.max_erasure_delay_ms = self.max_erasure_delay_ms;
-        // The write buffer of the key index is merged after every second change.
-        storage.key_index_cache_bytes = 64;
+        // The key index makes a checkpoint after every fourth key, so a crash both keeps runs and loses changes.
+        storage.key_index_cache_bytes = 1024;
         storage.reject_free_bytes = 8 * MIB;
         // Every replica is scrubbed several times during the faults.
         storage.scrub_interval_ms = Some(5_000);

@@ -20,6 +20,10 @@ use super::workload_plan::REPLICATION_FACTOR;
 
 const TOPIC: &str = "registers";
 const KEYS: [&str; 2] = ["a", "b"];
+/// These keys are rarely written, so that their lookups depend on what the key index had stored before a crash.
+const COLD_KEYS: [&str; 4] = ["c", "d", "e", "f"];
+/// One in this many operations reads a cold key, and one in this many of those writes it first.
+const COLD_KEY_ODDS: u64 = 5;
 const WORKERS_PER_MACHINE: usize = 2;
 /// Upper bound of the delay between two operations of a worker, in simulated milliseconds.
 const MAX_OPERATION_DELAY_MS: u64 = 120;
@@ -83,7 +87,7 @@ impl RegisterWorkload {
             return Ok("unused".to_owned());
         }
         let client = Client::start(config).map_err(|error| error.to_string())?;
-        for key in KEYS {
+        for key in KEYS.into_iter().chain(COLD_KEYS) {
             let read = async {
                 while self.read(&client, key).await.is_err() {
                     sleep(RETRY_BACKOFF).await;
@@ -107,8 +111,16 @@ impl RegisterWorkload {
     async fn run_worker(&self, client: &Client, random: &Random) {
         loop {
             sleep(Duration::from_millis(random.range(0..MAX_OPERATION_DELAY_MS))).await;
-            let key = super::random::pick(random, &KEYS);
             let is_delete = random.range(0..5) == 0;
+            if random.range(0..COLD_KEY_ODDS) == 0 {
+                let key = super::random::pick(random, &COLD_KEYS);
+                if random.range(0..COLD_KEY_ODDS) == 0 {
+                    self.write(client, key, is_delete, None).await;
+                }
+                drop(self.read(client, key).await);
+                continue;
+            }
+            let key = super::random::pick(random, &KEYS);
             match random.range(0..4) {
                 0 => drop(self.read(client, key).await),
                 1 => self.write(client, key, is_delete, None).await,
