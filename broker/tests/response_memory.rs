@@ -92,7 +92,7 @@ async fn concurrent_readers_get_every_record_in_small_responses() {
     assert_eq!(rest::send(http, "POST /api/v1/topics", topic).await.0, 201);
     for _ in 0..RECORDS {
         let message = json!({ "topic": "backlog", "value": "x".repeat(VALUE_BYTES) });
-        assert_eq!(rest::send(http, "POST /api/v1/messages", message).await.0, 201);
+        assert_eq!(rest::send(http, "POST /api/v1/messages", message).await.0, 200);
     }
     let leader_id = rest::get(http, "/api/v1/topics/backlog").await.1["partitions"][0]["leader"].clone();
     let (leader, other) =

@@ -69,6 +69,8 @@ struct LimiterState {
 #[derive(Debug)]
 struct UnsentResponse {
     since: Instant,
+    /// False while the broker is still preparing the response, which says nothing about the client.
+    is_ready: bool,
     bytes: usize,
     is_on_credit: bool,
     connection: Arc<ReaderConnection>,
@@ -203,8 +205,13 @@ impl ResponseLimiter {
         bytes: usize,
     ) -> ResponseReservation {
         let (id, is_on_credit) = (state.next_id(), self.free_bytes_in(state) == 0);
-        let response =
-            UnsentResponse { since: Instant::now(), bytes, is_on_credit, connection: connection.clone() };
+        let response = UnsentResponse {
+            since: Instant::now(),
+            is_ready: false,
+            bytes,
+            is_on_credit,
+            connection: connection.clone(),
+        };
         state.unsent.insert(id, response);
         state.credit_bytes += if is_on_credit { bytes } else { 0 };
         let mut memory = self.budget.reservation(MemoryUse::Responses);
@@ -259,10 +266,10 @@ impl ResponseLimiter {
     fn close_overdue(&self, state: &mut LimiterState, speed: ReadSpeed) {
         let (now, max_credit_bytes) = (Instant::now(), self.max_credit_bytes(speed));
         let (mut credit_bytes, mut slow) = (state.credit_bytes, Vec::new());
-        for UnsentResponse { since, bytes, is_on_credit, connection } in state.unsent.values() {
+        for UnsentResponse { since, is_ready, bytes, is_on_credit, connection } in state.unsent.values() {
             let age = now.duration_since(*since);
             let is_in_the_way = *is_on_credit && speed != ReadSpeed::Slow && credit_bytes >= max_credit_bytes;
-            if age >= STALLED_RESPONSE_TIME || is_in_the_way && age >= SLOW_RESPONSE_TIME {
+            if age >= STALLED_RESPONSE_TIME || is_in_the_way && *is_ready && age >= SLOW_RESPONSE_TIME {
                 credit_bytes -= if *is_on_credit { *bytes } else { 0 };
                 slow.push(connection.clone());
             }
@@ -303,16 +310,23 @@ impl ResponseReservation {
         self.memory.bytes()
     }
 
-    /// Sets the size, even above the limit, and restarts the time that the client has to read the response.
+    /// Sets the size, even above the limit.
     pub(super) fn resize(&mut self, bytes: usize) {
         let state = &mut *locked(&self.limiter.state);
         if let Some(response) = state.unsent.get_mut(&self.id) {
             if response.is_on_credit {
                 state.credit_bytes = state.credit_bytes - response.bytes + bytes;
             }
-            (response.bytes, response.since) = (bytes, Instant::now());
+            response.bytes = bytes;
         }
         self.memory.resize(bytes);
+    }
+
+    /// Starts the time that the client has to read the response.
+    pub(super) fn mark_ready(&self) {
+        if let Some(response) = locked(&self.limiter.state).unsent.get_mut(&self.id) {
+            (response.since, response.is_ready) = (Instant::now(), true);
+        }
     }
 }
 
@@ -322,7 +336,7 @@ impl Drop for ResponseReservation {
         self.memory.resize(0);
         if let Some(response) = state.unsent.remove(&self.id) {
             state.credit_bytes -= if response.is_on_credit { response.bytes } else { 0 };
-            if response.since.elapsed() >= SLOW_RESPONSE_TIME {
+            if response.is_ready && response.since.elapsed() >= SLOW_RESPONSE_TIME {
                 state.mark_slow(&response.connection);
             }
         }

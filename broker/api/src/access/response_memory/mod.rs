@@ -113,14 +113,25 @@ impl ResponseMemory {
         self.allowance().max(MIN_DECODED_BYTES)
     }
 
-    /// Charges an encoded message instead of the records that were read for it, until the result is dropped.
+    /// Charges a message that is ready to be sent, instead of the records that were read for it, until the result is
+    /// dropped.
     #[must_use]
     pub fn take(&self, bytes: usize) -> Option<ResponseReservation> {
-        let PendingResponse { reservation, is_read, .. } = std::mem::take(&mut *locked(&self.pending));
-        if is_read {
+        if std::mem::take(&mut locked(&self.pending).is_read) {
             // The client can ask for more only after it has read this message. If it is slow, that takes precedence.
             locked(&self.connection.history).has_read_promptly = true;
         }
+        self.take_partial(bytes).inspect(ResponseReservation::mark_ready)
+    }
+
+    /// Like [`ResponseMemory::take`], for the first part of a message that needs further reads.
+    #[must_use]
+    pub fn take_partial(&self, bytes: usize) -> Option<ResponseReservation> {
+        let reservation = {
+            let mut pending = locked(&self.pending);
+            pending.is_granted = false;
+            pending.reservation.take()
+        };
         if bytes <= SMALL_RESPONSE_BYTES {
             return None;
         }

@@ -113,6 +113,18 @@ async fn reader_that_never_reads_is_closed_for_a_slow_one_after_a_minute() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn connection_is_not_closed_for_the_time_that_the_broker_takes() {
+    let limiter = limiter();
+    let mut stalled = stall_readers(&limiter);
+    stalled.truncate(32);
+    let worker = Reader::new(&limiter, "worker");
+    assert!(worker.memory.try_charge(16 * MIB));
+    let other = Reader::new(&limiter, "other");
+    assert!(tokio::time::timeout(Duration::from_secs(30), other.read(MIB)).await.is_err());
+    assert!(!worker.closed.is_cancelled());
+}
+
+#[tokio::test(start_paused = true)]
 async fn read_that_gets_no_memory_fails_before_its_deadline() {
     let limiter = limiter();
     let _stalled = stall_readers(&limiter);
