@@ -106,6 +106,13 @@ impl ResponseMemory {
         (self.limiter().free_bytes() / FREE_MEMORY_DIVISOR).max(MIN_READ_BYTES)
     }
 
+    /// True if a response that has `bytes` already may wait for further reads. If such responses could take all
+    /// memory, they would wait for each other.
+    #[must_use]
+    pub fn may_grow(&self, bytes: usize) -> bool {
+        bytes <= SMALL_RESPONSE_BYTES || bytes < self.limiter().free_bytes() / FREE_MEMORY_DIVISOR
+    }
+
     /// The size that the decoded records of a response should not exceed now. The rest of a batch is read and decoded
     /// again, so this does not shrink as far as [`ResponseMemory::allowance`].
     #[must_use]

@@ -131,7 +131,7 @@ async fn read_page(mut session: ReadSession) -> Result<RecordPage, HttpProblem> 
         if is_waiting && !messages.is_empty() {
             break false;
         }
-        let is_memory_short = memory.as_ref().is_some_and(|memory| bytes >= memory.allowance());
+        let is_memory_short = memory.as_ref().is_some_and(|memory| !memory.may_grow(bytes));
         if is_memory_short || started.elapsed() >= PAGE_TIME_BUDGET.max(session.wait) {
             break true;
         }
