@@ -181,7 +181,7 @@ class Incidents:
 
     def jobs_in_backoff(self) -> int:
         """Return the number of jobs that wait for a retry."""
-        return int(eventually(lambda: self.cluster.call("queues/work"))["delayed"])
+        return int(eventually(lambda: self.cluster.call("queues/work"))["waiting_records"])
 
     def restart(self) -> None:
         """Kill all brokers, and require that the failed jobs still wait."""
