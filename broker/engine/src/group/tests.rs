@@ -5,13 +5,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
+use raft_store::envelope_codec;
 use uuid::Uuid;
 use wire::error_code::ErrorCode;
 use wire::ids::{GroupId, MemberEpoch, MemberId, Offset, PartitionIndex, TopicId, TopicIdPartition};
 use wire::topic_pattern::TopicPattern;
 
 use super::*;
-use crate::metadata::storage::codec;
 
 mod member_changes;
 
@@ -58,6 +58,15 @@ fn join(n: u128, topics: &[&str]) -> JoinCommand {
         take_over: false,
         time_ms: 1,
     }
+}
+
+fn encode(group: &Group) -> Vec<u8> {
+    envelope_codec::encode(1, 1, group).unwrap()
+}
+
+/// Stores and loads a group, which rebuilds its indexes and totals.
+fn reload(group: &Group) -> Group {
+    envelope_codec::open(&encode(group), 1).unwrap().decode().unwrap()
 }
 
 fn commit(committer: Option<(u128, u64)>, offsets: &[(TopicIdPartition, u64)]) -> GroupCommand {
@@ -641,11 +650,7 @@ impl GroupHistoryModel {
             assert_eq!(self.fixture.committed(*tp), Some(*offset));
         }
         let stored = self.fixture.groups.all().iter().map(|(id, entry)| {
-            let stored = codec::encode(codec::FIELD, &entry.group).unwrap();
-            (
-                id.clone(),
-                GroupWithOffsets::new(codec::decode(codec::FIELD, &stored).unwrap(), entry.offsets.clone()),
-            )
+            (id.clone(), GroupWithOffsets::new(reload(&entry.group), entry.offsets.clone()))
         });
         assert_eq!(
             ConsumerGroupRegistry::from_stored(stored.collect()),

@@ -30,10 +30,6 @@ fn join_all_topics(n: u128) -> GroupCommand {
     GroupCommand::Join(JoinCommand { instance: Some(format!("i{n}")), ..join(n, &["a", "b", "c.*"]) })
 }
 
-fn encode(group: &Group) -> Vec<u8> {
-    codec::encode(codec::FIELD, group).unwrap()
-}
-
 fn release(group: &Group, id: MemberId) -> GroupCommand {
     let epoch = group.members.get(&id).map_or(MemberEpoch(0), |member| member.epoch);
     let partitions = group.assignment.releasable(id, epoch, Some(&BTreeSet::new()));
@@ -49,8 +45,7 @@ fn loaded_group(members: u128) -> GroupRegistryFixture {
         group.join(&join, false, 5_000).unwrap();
     }
     group.rebalance(&fixture.topics, RebalanceReason::Joined { client_id: String::new() }, None);
-    let group = codec::decode(codec::FIELD, &encode(&group)).unwrap();
-    let entry = GroupWithOffsets::new(group, BTreeMap::new());
+    let entry = GroupWithOffsets::new(reload(&group), BTreeMap::new());
     fixture.groups = ConsumerGroupRegistry::from_stored([(fixture.id.clone(), entry)].into());
     fixture
 }
