@@ -167,15 +167,20 @@ async fn full_schedule_delivers_a_later_record_that_is_due_sooner_and_recovers()
     create_queue(&broker, "q", "").await;
     let mut others = memory.reservation(MemoryUse::QueueState);
     others.resize(8 << 20);
-    let (reminders, sooner) = (3_000, json!([{"value": "sooner", "delay": "100ms"}]));
-    let reminder = |index| json!({"value": "x", "delay": format!("{}m", 60 + index)});
-    let messages: Vec<_> = (0..reminders).map(reminder).collect();
+    // The key selects the partition of the schedule.
+    let delayed = |value, delay: String| json!({"key": "k", "value": value, "delay": delay});
+    let deliver_one = async || {
+        let messages = [delayed("sooner", "100ms".to_owned())];
+        post(address, "messages/batch", json!({"topic": "q", "messages": messages})).await;
+        assert_eq!(finish(address, "q", 1).await, ["sooner"]);
+    };
+    deliver_one().await;
+    // The listing waits until every partition of the schedule has a leader.
+    get(address, "/api/v1/schedules").await;
+    let reminders = 4_000;
+    let messages: Vec<_> = (0..reminders).map(|index| delayed("later", format!("{}m", 60 + index))).collect();
     post(address, "messages/batch", json!({"topic": "q", "messages": messages})).await;
-    // Requests take turns among the partitions of the schedule.
-    for _ in 0..wire::limits::SCHEDULE_PARTITIONS {
-        post(address, "messages/batch", json!({"topic": "q", "messages": sooner})).await;
-    }
-    finish(address, "q", wire::limits::SCHEDULE_PARTITIONS as usize).await;
+    deliver_one().await;
     let is_reported =
         async || stdout(&broker, "cluster health").await.contains("only some of its delayed records");
     poll_until(is_reported, |is_reported| *is_reported).await;
