@@ -35,8 +35,9 @@ const MIN_SCAN_RECORDS: usize = 250;
 const MAX_SCAN_RECORDS: usize = 20_000;
 /// Maximum total size of the records cached during a scan. Records beyond it are read again when needed.
 const MAX_CACHED_BYTES: usize = 16 << 20;
-/// Time limit for a listing, after which the records found so far are returned.
-const LIST_TIMEOUT: Duration = Duration::from_secs(3);
+/// A listing starts no scan after this time, and returns the records found so far. Its last scan can take as long
+/// again, and the SDK tries another broker after a third of its ten seconds.
+const LIST_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Selects the delayed records to list.
 #[derive(Debug, Clone, Default)]
@@ -252,6 +253,8 @@ impl QueueLayer {
             let (mut remaining, mut span) = (offsets.as_slice(), ReadSpanEstimator::default());
             while let Some(from) = remaining.first() {
                 let (records, next) = self.read_near(&tp, remaining, &mut span, deadline).await?;
+                // Cached reads never wait, and each may decode a large batch.
+                tokio::task::consume_budget().await;
                 // Always advance past `from`: if nothing could be read there, the record no longer exists.
                 let read;
                 (read, remaining) =
