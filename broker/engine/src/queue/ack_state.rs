@@ -59,7 +59,8 @@ impl AckState {
         ack_checksum(self.floor, self.done.iter())
     }
 
-    /// The memory of this state on a replica. The last flushed manifest keeps its own version of what has changed since.
+    /// The memory of this state on a replica. The last flushed manifest keeps its own version of what has changed
+    /// since.
     #[must_use]
     pub fn memory_bytes(&self) -> usize {
         let tables =

@@ -1,8 +1,8 @@
 //! Keeps the records that are not due in packed form, and makes them ready in batches once they are.
 //!
-//! A delayed record that was never delivered is only an entry in `delayed`. A delivered record in backoff also has a row in
-//! `backoff`, and is absent from `pending` and `key_queues`. It is unpacked before any change. Crash suspects and
-//! records that block others with their key are not packed.
+//! A delayed record that was never delivered is only an entry in `delayed`. A delivered record in backoff also has a
+//! row in `backoff`, and is absent from `pending` and `key_queues`. It is unpacked before any change. Crash suspects
+//! and records that block others with their key are not packed.
 
 use std::borrow::Cow;
 

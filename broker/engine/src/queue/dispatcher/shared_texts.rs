@@ -1,4 +1,5 @@
-//! The error texts and worker IDs of a dispatcher's records. Equal texts are stored once, and their total size is limited.
+//! The error texts and worker IDs of a dispatcher's records. Equal texts are stored once, and their total size is
+//! limited.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;

@@ -42,7 +42,8 @@ document! {
         waiting_records: Option<u64> = sum(|one| one.waiting_records),
         /// Number of crash suspects that wait for a worker to run them alone.
         suspect_records: Option<u64> = sum(|one| one.suspect_records),
-        /// Number of records that were never tried and are not read, because a broker is at its memory limit for queues.
+        /// Number of records that were never tried and are not read, because a broker is at its memory limit for
+        /// queues.
         memory_limited_records: Option<u64> = sum(|one| one.memory_limited_records),
         /// Number of dead letters that have not been redriven or dropped.
         dead_letters: u64 = found.dead_letter_count,
@@ -150,7 +151,8 @@ document! {
         waiting_records: Option<u64> = standing.map(|standing| standing.waiting),
         /// Number of crash suspects that wait for a worker to run them alone.
         suspect_records: Option<u64> = standing.map(|standing| standing.suspects),
-        /// Number of records that were never tried and are not read, because a broker is at its memory limit for queues.
+        /// Number of records that were never tried and are not read, because a broker is at its memory limit for
+        /// queues.
         memory_limited_records: Option<u64> = standing.map(|standing| standing.memory_limited),
         /// Number of records that were deleted before they were acknowledged, counted since the current
         /// leader was elected.

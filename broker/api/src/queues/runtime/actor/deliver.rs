@@ -88,7 +88,8 @@ impl PendingLeasedDelivery {
         if self.replica.leader_epoch() == self.epoch { Ok(()) } else { Err(not_leader_error()) }
     }
 
-    /// The retries among the loaded records that have expired. A dispatcher that skipped them does not know their expiry.
+    /// The retries among the loaded records that have expired. A dispatcher that skipped them does not know their
+    /// expiry.
     fn expired_offsets(&self, loaded: &BTreeMap<u64, Arc<OwnedRecord>>, cutoff: u64) -> BTreeSet<u64> {
         let may_be_skipped = self.queue.settings.mode != QueueMode::KeyedQueue;
         let retries = self

@@ -152,8 +152,8 @@ pub(crate) fn add_chunk(
     true
 }
 
-/// Passes over the records in backoff that an earlier dispatcher has left, and charges the dispatcher's memory. A delayed
-/// record is always read, because only its header can prove that it is due.
+/// Passes over the records in backoff that an earlier dispatcher has left, and charges the dispatcher's memory. A
+/// delayed record is always read, because only its header can prove that it is due.
 pub(crate) fn skip_retries(partition: &mut QueuePartitionLeaderState) {
     partition.update_memory();
     if partition.topic.as_ref() != delayed_record_delivery::SCHEDULE_TOPIC {

@@ -79,7 +79,8 @@ pub(crate) struct QueuePartitionLeaderState {
     pub(crate) memory: PartitionMemory,
     /// Since when the memory limit has kept the dispatcher from reading, with nothing else to deliver.
     pub(crate) memory_limited_since_ms: Option<i64>,
-    /// A schedule that must start over first reads up to this offset. Otherwise it might never reach its newest records.
+    /// A schedule that must start over first reads up to this offset. Otherwise it might never reach its newest
+    /// records.
     reload_offset: Option<u64>,
     /// Cancelled when this struct is dropped.
     pub(crate) dropped: CancellationToken,
