@@ -289,7 +289,7 @@ const STD_FS_ALLOWED_PATHS: &[&str] = &[
     // Reads the scheduler's statistics.
     "raft-store/src/wal/cpu_pressure.rs",
     // Corrupts the files of sled, which does not use `Disk`.
-    "storage/key-index/src/index/tests",
+    "storage/key-index/src/index/tests.rs",
     // Regenerates files in the source tree.
     "broker/engine/src/metadata/topic/setting_table/tests.rs",
     // A key file is the operator's file, and may be a pipe.

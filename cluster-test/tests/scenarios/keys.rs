@@ -149,7 +149,7 @@ async fn lookups_are_unchanged_after_the_index_is_lost_or_corrupted() -> Result<
             false => ensure!(cluster.brokers.stop(1, TIMEOUT).await?, "the broker should stop gracefully"),
         }
         if version < 2 {
-            assert_eq!(dir.join("marker").exists(), !is_killed);
+            ensure!(dir.join("manifest").exists(), "the index should survive a stop and a kill");
             for path in list_files(&dir)? {
                 ensure!(!std::fs::read(&path)?.windows(6).any(|bytes| bytes == b"secret"), "{path:?}");
             }

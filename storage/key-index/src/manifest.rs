@@ -16,9 +16,10 @@ use disk::framed_file::{FramedFileError, read_framed, write_framed};
 
 use crate::block::RunId;
 use crate::error::KeyIndexError;
+use crate::position::{IndexedPosition, MisplacedKeys};
 use crate::run::{FilteredRun, Run};
 use crate::run_store::KeyIndexLocation;
-use crate::table::{IndexedPosition, LogAnchor, MisplacedKeys, OpenTable, ReplicaKey, TableId};
+use crate::table::{LogAnchor, OpenTable, ReplicaKey, TableId};
 
 /// Older brokers look for a file named `marker`. They do not find it, and delete the directory.
 const MANIFEST_FILE: &str = "manifest";

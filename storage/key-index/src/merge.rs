@@ -4,8 +4,10 @@ use std::ops::Range;
 
 use crate::block::{DELETED, Entry};
 use crate::error::KeyIndexError;
-use crate::run::{FilteredRun, Run, RunCursor, RunWriter};
+use crate::run::{FilteredRun, Run};
+use crate::run_reader::RunCursor;
 use crate::run_store::RunStore;
+use crate::run_writer::RunWriter;
 use crate::table::{OpenTable, TableId};
 
 /// A run is merged with all newer ones once they are this many times as large. An entry is thus rewritten once each

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::position::{IndexedPosition, MisplacedKeys};
 use crate::run::FilteredRun;
 
 /// Identifies a table. An open index never reuses an ID, so entries of a dropped table are never read.
@@ -44,29 +45,6 @@ pub struct Table {
     pub misplaced: MisplacedKeys,
     /// Set for a table from an earlier start, until [`crate::KeyIndex::resolve_anchor`] is called.
     pub unconfirmed_anchor: Option<LogAnchor>,
-}
-
-/// The keys of a table that have a value although they belong in another partition.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct MisplacedKeys {
-    pub(crate) count: u64,
-    /// The offset after the newest value of any such key.
-    pub(crate) end_offset: u64,
-}
-
-impl MisplacedKeys {
-    /// Returns the number of keys, which is an upper bound while retention has removed only some of them.
-    #[must_use]
-    pub fn count_from(&self, log_start: u64) -> u64 {
-        self.count.min(self.end_offset.saturating_sub(log_start))
-    }
-}
-
-/// The state from which indexing continues.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct IndexedPosition {
-    pub(crate) next_offset: u64,
-    pub(crate) misplaced: MisplacedKeys,
 }
 
 /// The content of a table.

@@ -16,7 +16,7 @@ use wire::ids::{BrokerId, RaftGroupId, ReplicaId, TopicId};
 use super::apply::offset_gap::UnreportedGaps;
 use super::apply::replica_log::ReplicaLog;
 use super::fetch::read_ahead::ReadAhead;
-use super::keys::index_state::BrokerKeyIndex;
+use super::keys::broker_key_index::BrokerKeyIndex;
 use super::lifecycle::unclean_start_state::UncleanStartState;
 use super::produce::request_queue::BrokerProduceBudget;
 use super::remote::connection::RemoteStorage;

@@ -9,7 +9,8 @@ use crate::block::{DELETED, Entry};
 use crate::error::KeyIndexError;
 use crate::manifest::write_manifest;
 use crate::recovery::select_filtered_runs;
-use crate::run::{FilteredRun, RunWriter};
+use crate::run::FilteredRun;
+use crate::run_writer::RunWriter;
 use crate::table::{LogAnchor, ReplicaKey, TableId};
 
 /// Merges keep a table of a billion keys below 45 runs. With this many, they have fallen behind.

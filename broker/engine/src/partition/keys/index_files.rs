@@ -9,7 +9,7 @@ use key_index::{KeyIndex, KeyIndexConfig, KeyIndexError, KeyIndexLocation, remov
 use raft_store::data_dir_layout;
 use tokio::time::sleep;
 
-use super::index_state::replica_key;
+use super::indexed_replicas::replica_key;
 use super::log_anchor::read_anchor;
 use crate::config::StorageMode;
 use crate::partition::manager_context::PartitionManagerContext;

@@ -12,7 +12,9 @@ use prost::Message;
 use tokio::time::{Instant, sleep};
 use wire::ids::{BrokerId, Offset, RaftGroupId};
 
-use super::index_state::{KeyIndexBuild, PeerIndexReport, unindexed_start};
+use super::broker_key_index::PeerIndexReport;
+use super::index_state::KeyIndexBuild;
+use super::indexed_replicas::unindexed_start;
 use super::key_search::{MAX_SCAN_BYTES, bytes_to_end};
 use crate::metadata::feature_level::KEY_INDEX_READINESS;
 use crate::partition::manager_context::PartitionManagerContext;

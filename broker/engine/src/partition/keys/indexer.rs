@@ -15,7 +15,8 @@ use wire::murmur2::partition_for_key;
 use wire::record::{BatchHeader, keys};
 
 use super::index_files;
-use super::index_state::{IndexedPrefix, KeyIndexStats, indexed_replicas, unindexed_start};
+use super::index_state::{IndexedPrefix, KeyIndexStats};
+use super::indexed_replicas::{indexed_replicas, unindexed_start};
 use super::log_scan::KeySearchError;
 use super::record_cache::RecordCache;
 use super::table_assignment::TableAssignment;

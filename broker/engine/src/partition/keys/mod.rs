@@ -7,11 +7,13 @@
 //! A search first runs on the caller's task, using only memory. It is repeated on a blocking thread if it needs the
 //! disk or has much to decode.
 
+pub(crate) mod broker_key_index;
 mod conditional_write;
 pub(crate) mod guard_check;
 pub(crate) mod index_files;
 pub(crate) mod index_readiness;
 pub(crate) mod index_state;
+mod indexed_replicas;
 pub(crate) mod indexer;
 pub(crate) mod key_search;
 pub(crate) mod listing;

@@ -9,7 +9,8 @@ use openraft::async_runtime::WatchReceiver as _;
 use tokio::time::Instant;
 use wire::ids::Offset;
 
-use super::index_state::{IndexedPrefix, indexed_replicas, replica_key};
+use super::index_state::IndexedPrefix;
+use super::indexed_replicas::{indexed_replicas, replica_key};
 use super::log_anchor::{AnchorCheck, check_anchor};
 use super::record_cache::RecordCache;
 use crate::partition::manager_context::PartitionManagerContext;
