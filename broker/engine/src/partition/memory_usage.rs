@@ -3,6 +3,7 @@
 use partition_log::pooled_read_buffer_bytes;
 
 use super::manager::PartitionManager;
+use crate::runtime::MemoryUse;
 
 /// Typical memory of the tasks, channels and Raft state of a replica.
 const REPLICA_BYTES: u64 = 96 << 10;
@@ -38,8 +39,8 @@ impl PartitionManager {
             ("key_records", key_records.unwrap_or(0) as u64),
             ("producers", producers),
             ("partition_transactions", transactions * TABLE_FACTOR),
-            // This is part of `MemoryUse::QueueState`.
             ("queue_acks", acks as u64),
+            ("queue_state", self.memory_budget().used(MemoryUse::QueueState).saturating_sub(acks) as u64),
         ]
     }
 }

@@ -35,7 +35,6 @@ impl Api {
             ("requests", deps.env.memory.used(MemoryUse::Requests)),
             ("responses", deps.env.memory.used(MemoryUse::Responses)),
             ("queue_read_ahead", deps.env.memory.used(MemoryUse::QueueReadAhead)),
-            ("queue_state", deps.env.memory.used(MemoryUse::QueueState)),
             ("webhooks", deps.env.memory.used(MemoryUse::Webhooks)),
             ("mirrors", deps.env.memory.used(MemoryUse::Mirrors)),
             (
