@@ -12,7 +12,7 @@ const MIN_WINDOW_BYTES: usize = 256 << 10;
 /// A connection takes at most this fraction of what is left in the pool.
 const POOL_DIVISOR: usize = 8;
 
-/// The bytes that the windows of open connections leave.
+/// The memory that the windows of all open connections share.
 #[derive(Clone)]
 pub(super) struct WindowPool {
     used: Arc<AtomicUsize>,

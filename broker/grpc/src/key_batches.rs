@@ -73,7 +73,8 @@ async fn run_operations(
             };
             let outcome = Some(outcome.unwrap_or_else(|error| Outcome::Error(error.into())));
             let result = pb::KeyOperationResult { index, outcome };
-            let memory = context.response_memory.and_then(|memory| memory.take(result.encoded_len()));
+            let memory =
+                context.response_memory.and_then(|memory| memory.charge_message(result.encoded_len()));
             (result, (permit, memory))
         });
     }

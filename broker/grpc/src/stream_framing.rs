@@ -99,7 +99,7 @@ impl MessageReader {
             (usize::try_from(prefix.get_u32()).unwrap_or(usize::MAX), self.max_message_bytes);
         if length > limit {
             return Err(Status::out_of_range(format!(
-                "Error, decoded message length too large: found {length} bytes, the limit is: {limit} bytes"
+                "the message has {length} bytes, and the limit is {limit} (limits.message_bytes)"
             )));
         }
         let message = T::decode(self.read(length, &mut permit).await?);

@@ -138,7 +138,7 @@ impl<G: Unpin> Body for ChargedBody<G> {
 impl<G> Drop for ChargedBody<G> {
     fn drop(&mut self) {
         // An empty body, or the response to HEAD, has no chunk that would replace the charge of its records.
-        drop(self.memory.take(0));
+        drop(self.memory.charge_message(0));
     }
 }
 

@@ -158,7 +158,7 @@ impl KafkaConnection {
                     let (responses, guards): (Vec<_>, Vec<_>) =
                         iter::from_fn(|| in_flight.pop_completed()).unzip();
                     responses.iter().for_each(|_| self.session.order.complete_request());
-                    let memory = self.response_memory.take(responses.iter().map(response_len).sum());
+                    let memory = self.response_memory.charge_message(responses.iter().map(response_len).sum());
                     // A client that reads slowly must not hold the budget for requests.
                     drop(guards);
                     send_responses(responses, &mut writer).await?;

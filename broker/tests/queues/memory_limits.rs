@@ -181,8 +181,7 @@ async fn full_schedule_delivers_a_later_record_that_is_due_sooner_and_recovers()
     let messages: Vec<_> = (0..reminders).map(|index| delayed("later", format!("{}m", 60 + index))).collect();
     post(address, "messages/batch", json!({"topic": "q", "messages": messages})).await;
     deliver_one().await;
-    let is_reported =
-        async || stdout(&broker, "cluster health").await.contains("only some of its delayed records");
+    let is_reported = async || stdout(&broker, "cluster health").await.contains("only some delayed records");
     poll_until(is_reported, |is_reported| *is_reported).await;
 
     drop(others);

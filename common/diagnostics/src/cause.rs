@@ -81,7 +81,7 @@ causes! {
     NobodyReads: "nobody-reads", Stops, "No consumer is assigned to the partition, or the queue has no workers.";
     OpenTransaction: "open-transaction", Stops, "Consumers cannot read past the first record of an open transaction.";
     PoisonRecord: "poison-record", Stops, "Consumers fail repeatedly on the same record, or the queue has dead letters.";
-    QueueMemoryFull: "queue-memory-full", Stops, "The unfinished records of a queue or of the schedule have used up its part of a broker's memory.";
+    QueueMemoryFull: "queue-memory-full", Stops, "A queue's unfinished jobs, or the delayed records, have used up their share of a broker's memory.";
     KeyIndexBehind: "key-index-behind", Stops, "A leader's key index is too far behind the log, so key lookups and conditional writes can fail.";
     RemoteObjectUnreadable: "remote-object-unreadable", Stops, "An object in remote storage is missing or corrupt, so its records cannot be read.";
     RemoteStorageUnavailable: "remote-storage-unavailable", Threatens, "Remote storage is unreachable, rejects a broker, or is not this cluster's.";

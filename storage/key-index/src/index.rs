@@ -28,7 +28,7 @@ const CACHE_BYTES_PER_OFFSET: u64 = 32;
 const CACHE_BYTES_PER_CHANGE: u64 = 256;
 /// The upper limit bounds the keys that are indexed again after a crash, and the size of the runs in the database.
 const BUFFER_ENTRIES: (u64, u64) = (2, 1 << 16);
-/// Lookups get a lock after this many insertions.
+/// A writer releases the lock after this many insertions, so that lookups can run.
 const INSERTIONS_PER_LOCK: usize = 1024;
 
 /// The settings for opening an index.

@@ -34,13 +34,13 @@ impl QueueLayer {
         let (_, topic, _) = stalled.led.first()?;
         let effect = match stalled.queue.id {
             delayed_record_delivery::SCHEDULE_QUEUE_ID => {
-                "the schedule holds only some of its delayed records, so others are not listed and may be late"
+                "the broker holds only some delayed records in memory, so the others are not listed and may be late"
             }
             _ => "a queue has stopped reading a partition, so its newer jobs are not tried",
         };
         let (budget, mib) = (&self.registry.memory.budget, |bytes: usize| bytes.div_ceil(1 << 20));
         let message = format!(
-            "{effect}: it has used up its part of the broker's memory for queues ({} of {} MiB in use)",
+            "{effect}: their share of the broker's memory for queues is used up ({} of {} MiB in use)",
             mib(budget.used(MemoryUse::QueueState)),
             mib(budget.limit(MemoryUse::QueueState)),
         );

@@ -177,7 +177,7 @@ impl RecordsLayer {
             let responses = self.fetch_and_charge(&request, until, Some(memory)).await;
             let results = || responses.iter().map(|response| &response.result);
             let has_records = results().flatten().any(|fetched| !fetched.batches.is_empty());
-            if has_records || !memory.was_refused() {
+            if has_records || !memory.was_rejected() {
                 return Ok(responses);
             }
         }

@@ -64,7 +64,7 @@ pub fn limit_error(image: &MetadataImage, error: MetadataCommandError) -> ApiErr
             ))
             .hint("list the deleted topics, and purge those that are not needed with the command `topic purge`"),
         (ReplicaUsage { purgeable: purgeable @ 1.., .. }, error) => error.reason(format!(
-            "deleted topics hold another {purgeable}, and were not purged because that would not free enough replicas"
+            "deleted topics hold another {purgeable} replicas, but purging them would not free enough"
         )),
         (_, error) => error,
     }

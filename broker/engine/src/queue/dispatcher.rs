@@ -170,7 +170,7 @@ impl QueueDispatcher {
     /// The offset to read from next, or `None` while enough records are buffered.
     #[must_use]
     pub fn next_read_offset(&self) -> Option<u64> {
-        let has_enough = self.has_read_ahead() || self.is_full();
+        let has_enough = self.is_read_ahead_full() || self.is_full();
         (!has_enough).then(|| self.done.range_end(self.next_offset).unwrap_or(self.next_offset))
     }
 
@@ -374,7 +374,7 @@ impl QueueDispatcher {
     /// Leases the next ready records to a worker.
     pub fn lease_records(&mut self, request: LeaseRequestOptions, now_ms: i64) -> Vec<DispatchedRecord> {
         let LeaseRequestOptions { max_records, max_bytes, lease_ms, in_order, is_for_worker } = request;
-        let (max_records, max_credits) = (max_records.min(self.lease_capacity()), self.due_batch());
+        let (max_records, max_credits) = (max_records.min(self.lease_capacity()), self.due_batch_size());
         let (mut chosen, mut total_bytes, mut follower, mut has_followers) = (Vec::new(), 0, None, false);
         while chosen.len() < max_records && total_bytes < max_bytes {
             let Some(offset) = follower.take().or_else(|| self.ready.pop_first()) else { break };
@@ -527,7 +527,7 @@ impl QueueDispatcher {
     /// Replaces the last error of a pending record, if there is a new one.
     fn set_error(&mut self, offset: u64, error: Option<Arc<str>>) {
         if let Some((entry, error)) = self.pending.get_mut(&offset).zip(error) {
-            let id = self.texts.acquire(error, self.allowance.floor_bytes);
+            let id = self.texts.acquire(error, self.allowance.guaranteed_bytes);
             self.texts.release(std::mem::replace(&mut entry.error, id));
         }
     }

@@ -23,13 +23,13 @@ pub struct MemoryAllowance {
     /// For ready and cached records, including what the dispatcher already uses.
     pub read_ahead_bytes: usize,
     /// The state may take this much even if nothing is left. Also limits the error texts.
-    pub floor_bytes: usize,
+    pub guaranteed_bytes: usize,
 }
 
 impl MemoryAllowance {
     /// No limit.
     pub const UNLIMITED: Self =
-        Self { state_bytes: usize::MAX, read_ahead_bytes: usize::MAX, floor_bytes: usize::MAX };
+        Self { state_bytes: usize::MAX, read_ahead_bytes: usize::MAX, guaranteed_bytes: usize::MAX };
 }
 
 /// A record read from the log, to be added to the dispatcher.

@@ -111,7 +111,7 @@ impl WorkerRegistry {
         self.workers.len() * WORKER_BYTES
     }
 
-    /// While this is set, silent workers are forgotten at once.
+    /// While this is set, a worker without recent requests is evicted immediately.
     pub fn set_short_of_memory(&mut self, is_short: bool) {
         self.is_short_of_memory = is_short;
     }

@@ -6,8 +6,6 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use tokio::sync::Notify;
-
 /// Requests and responses wait for a disk or a network, so more memory than this would only lengthen their queues.
 const MAX_TRANSIT_BYTES: usize = 512 << 20;
 
@@ -49,7 +47,6 @@ struct BudgetAccounts {
     /// Indexed by [`MemoryUse`].
     accounts: [UseAccount; MemoryUse::ALL.len()],
     pool_bytes: usize,
-    released: Notify,
 }
 
 #[derive(Debug)]
@@ -88,7 +85,7 @@ impl MemoryBudget {
             };
             UseAccount { used: AtomicUsize::new(0), share: share.min(max), max }
         });
-        Self(Arc::new(BudgetAccounts { accounts, pool_bytes: part(8), released: Notify::new() }))
+        Self(Arc::new(BudgetAccounts { accounts, pool_bytes: part(8) }))
     }
 
     /// The bytes that are charged to `memory_use`.
@@ -117,11 +114,6 @@ impl MemoryBudget {
     #[must_use]
     pub fn reservation(&self, memory_use: MemoryUse) -> MemoryReservation {
         MemoryReservation { budget: self.clone(), memory_use, bytes: 0 }
-    }
-
-    /// Completes when bytes are released after this call.
-    pub fn released(&self) -> impl Future<Output = ()> + '_ {
-        self.0.released.notified()
     }
 
     fn account(&self, memory_use: MemoryUse) -> &UseAccount {
@@ -169,7 +161,6 @@ impl MemoryReservation {
             used.fetch_add(bytes - self.bytes, Ordering::Relaxed);
         } else if bytes < self.bytes {
             used.fetch_sub(self.bytes - bytes, Ordering::Relaxed);
-            self.budget.0.released.notify_waiters();
         }
         self.bytes = bytes;
     }

@@ -1,8 +1,8 @@
 //! Decides which responses may hold memory, and closes connections that hold it for too long.
 //!
 //! Half of the memory for responses goes to readers in the order of their arrival, however slowly they read. The other
-//! half is on credit: only a reader that is not known to be slow gets it, and loses its connection if it keeps such a
-//! reader waiting. Slow readers therefore wait for each other, but hardly for anyone else.
+//! half is preemptible: only a connection that is not known to be slow gets it, and is closed if it keeps another such
+//! connection waiting. Slow readers therefore wait for each other, but hardly for anyone else.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -16,7 +16,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// A reader is slow if a response has waited this long for it. After this time, a response on credit is overdue.
+/// A reader is slow if a response has waited this long for it. After this time, a preemptible response is overdue.
 const SLOW_RESPONSE_TIME: Duration = Duration::from_secs(2);
 /// After this time, any response is overdue. HTTP/2 has no timeout of its own for a stream that is not read.
 const STALLED_RESPONSE_TIME: Duration = Duration::from_secs(60);
@@ -40,7 +40,7 @@ type WaiterKey = (ReadSpeed, u64, u64);
 
 /// A read whose records did not fit. The connection's next request keeps its position in the queue.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct RefusedRead {
+pub(super) struct RejectedRead {
     ticket: u64,
     bytes: usize,
     since: Instant,
@@ -59,8 +59,8 @@ struct LimiterState {
     /// The last ID of a response or a ticket.
     last_id: u64,
     unsent: BTreeMap<u64, UnsentResponse>,
-    /// The size of the unsent responses that are on credit.
-    credit_bytes: usize,
+    /// The size of the unsent responses that are preemptible.
+    preemptible_bytes: usize,
     waiters: BTreeMap<WaiterKey, WaitingRead>,
     /// The expiry time of each client that was slow.
     slow_clients: BTreeMap<ClientKey, Instant>,
@@ -72,13 +72,13 @@ struct UnsentResponse {
     /// False while the broker is still preparing the response, which says nothing about the client.
     is_ready: bool,
     bytes: usize,
-    is_on_credit: bool,
+    is_preemptible: bool,
     connection: Arc<ReaderConnection>,
 }
 
 #[derive(Debug)]
 struct WaitingRead {
-    read: RefusedRead,
+    read: RejectedRead,
     connection: Arc<ReaderConnection>,
     grant: oneshot::Sender<ResponseReservation>,
 }
@@ -97,7 +97,7 @@ pub(super) struct ReaderHistory {
     pub(super) client: ClientKey,
     pub(super) has_read_promptly: bool,
     slow_until: Option<Instant>,
-    pub(super) refused: Option<RefusedRead>,
+    pub(super) rejected: Option<RejectedRead>,
 }
 
 impl ReaderConnection {
@@ -158,17 +158,17 @@ impl ResponseLimiter {
             .unwrap_or_default()
     }
 
-    /// The free bytes of the half that is not on credit.
+    /// The free bytes of the half that is not preemptible.
     pub(super) fn free_bytes(&self) -> usize {
         self.free_bytes_in(&locked(&self.state))
     }
 
     fn free_bytes_in(&self, state: &LimiterState) -> usize {
-        let used = self.budget.used(MemoryUse::Responses).saturating_sub(state.credit_bytes);
+        let used = self.budget.used(MemoryUse::Responses).saturating_sub(state.preemptible_bytes);
         (self.budget.limit(MemoryUse::Responses) / 2).saturating_sub(used)
     }
 
-    fn max_credit_bytes(&self, speed: ReadSpeed) -> usize {
+    fn max_preemptible_bytes(&self, speed: ReadSpeed) -> usize {
         match speed {
             ReadSpeed::Fast => self.budget.limit(MemoryUse::Responses) / 2,
             ReadSpeed::Unknown => self.budget.limit(MemoryUse::Responses) / 4,
@@ -177,7 +177,7 @@ impl ResponseLimiter {
     }
 
     /// Reserves `bytes` if any memory is free for the connection. One response can thus exceed a limit, so that a
-    /// large batch does not wait for longer than a small one. A refusal is recorded in the connection.
+    /// large batch does not wait for longer than a small one. A rejection is recorded in the connection.
     pub(super) fn try_reserve(
         &self,
         connection: &Arc<ReaderConnection>,
@@ -185,10 +185,10 @@ impl ResponseLimiter {
     ) -> Option<ResponseReservation> {
         let mut state = locked(&self.state);
         let has_capacity = (self.free_bytes_in(&state) > 0 && state.waiters.is_empty())
-            || state.credit_bytes < self.max_credit_bytes(state.speed(connection));
+            || state.preemptible_bytes < self.max_preemptible_bytes(state.speed(connection));
         if !has_capacity {
-            let refused = RefusedRead { ticket: state.next_id(), bytes, since: Instant::now() };
-            locked(&connection.history).refused.get_or_insert(refused);
+            let rejected = RejectedRead { ticket: state.next_id(), bytes, since: Instant::now() };
+            locked(&connection.history).rejected.get_or_insert(rejected);
         }
         has_capacity.then(|| self.reserve_in(&mut state, connection, bytes))
     }
@@ -204,16 +204,16 @@ impl ResponseLimiter {
         connection: &Arc<ReaderConnection>,
         bytes: usize,
     ) -> ResponseReservation {
-        let (id, is_on_credit) = (state.next_id(), self.free_bytes_in(state) == 0);
+        let (id, is_preemptible) = (state.next_id(), self.free_bytes_in(state) == 0);
         let response = UnsentResponse {
             since: Instant::now(),
             is_ready: false,
             bytes,
-            is_on_credit,
+            is_preemptible,
             connection: connection.clone(),
         };
         state.unsent.insert(id, response);
-        state.credit_bytes += if is_on_credit { bytes } else { 0 };
+        state.preemptible_bytes += if is_preemptible { bytes } else { 0 };
         let mut memory = self.budget.reservation(MemoryUse::Responses);
         memory.resize(bytes);
         ResponseReservation { id, memory, limiter: connection.limiter.clone() }
@@ -223,7 +223,7 @@ impl ResponseLimiter {
     pub(super) async fn wait(
         &self,
         connection: &Arc<ReaderConnection>,
-        read: RefusedRead,
+        read: RejectedRead,
         until: Instant,
     ) -> Option<ResponseReservation> {
         let (grant, granted) = oneshot::channel();
@@ -256,7 +256,8 @@ impl ResponseLimiter {
                 [ReadSpeed::Fast, ReadSpeed::Unknown, ReadSpeed::Slow].into_iter().filter_map(first_of);
             firsts.min_by_key(|(_, ticket, _)| *ticket)?
         } else {
-            Some(highest_priority).filter(|(speed, ..)| state.credit_bytes < self.max_credit_bytes(*speed))?
+            Some(highest_priority)
+                .filter(|(speed, ..)| state.preemptible_bytes < self.max_preemptible_bytes(*speed))?
         };
         let WaitingRead { read, connection, grant } = state.waiters.remove(&key)?;
         Some((grant, self.reserve_in(&mut state, &connection, read.bytes)))
@@ -264,13 +265,14 @@ impl ResponseLimiter {
 
     /// Closes the connections of the oldest overdue responses, until a read of this speed will have memory.
     fn close_overdue(&self, state: &mut LimiterState, speed: ReadSpeed) {
-        let (now, max_credit_bytes) = (Instant::now(), self.max_credit_bytes(speed));
-        let (mut credit_bytes, mut slow) = (state.credit_bytes, Vec::new());
-        for UnsentResponse { since, is_ready, bytes, is_on_credit, connection } in state.unsent.values() {
+        let (now, max_preemptible_bytes) = (Instant::now(), self.max_preemptible_bytes(speed));
+        let (mut preemptible_bytes, mut slow) = (state.preemptible_bytes, Vec::new());
+        for UnsentResponse { since, is_ready, bytes, is_preemptible, connection } in state.unsent.values() {
             let age = now.duration_since(*since);
-            let is_in_the_way = *is_on_credit && speed != ReadSpeed::Slow && credit_bytes >= max_credit_bytes;
+            let is_in_the_way =
+                *is_preemptible && speed != ReadSpeed::Slow && preemptible_bytes >= max_preemptible_bytes;
             if age >= STALLED_RESPONSE_TIME || is_in_the_way && *is_ready && age >= SLOW_RESPONSE_TIME {
-                credit_bytes -= if *is_on_credit { *bytes } else { 0 };
+                preemptible_bytes -= if *is_preemptible { *bytes } else { 0 };
                 slow.push(connection.clone());
             }
         }
@@ -314,8 +316,8 @@ impl ResponseReservation {
     pub(super) fn resize(&mut self, bytes: usize) {
         let state = &mut *locked(&self.limiter.state);
         if let Some(response) = state.unsent.get_mut(&self.id) {
-            if response.is_on_credit {
-                state.credit_bytes = state.credit_bytes - response.bytes + bytes;
+            if response.is_preemptible {
+                state.preemptible_bytes = state.preemptible_bytes - response.bytes + bytes;
             }
             response.bytes = bytes;
         }
@@ -335,7 +337,7 @@ impl Drop for ResponseReservation {
         let mut state = locked(&self.limiter.state);
         self.memory.resize(0);
         if let Some(response) = state.unsent.remove(&self.id) {
-            state.credit_bytes -= if response.is_on_credit { response.bytes } else { 0 };
+            state.preemptible_bytes -= if response.is_preemptible { response.bytes } else { 0 };
             if response.is_ready && response.since.elapsed() >= SLOW_RESPONSE_TIME {
                 state.mark_slow(&response.connection);
             }

@@ -51,8 +51,8 @@ struct PendingResponse {
     reservation: Option<ResponseReservation>,
     /// True if `reservation` was granted to a waiting read, which has not used it yet.
     is_granted: bool,
-    /// True if the next message answers a read, and so shows the speed of the client.
-    is_read: bool,
+    /// True if the next message responds to a read, and so shows the speed of the client.
+    responds_to_read: bool,
 }
 
 impl ResponseLimiter {
@@ -106,8 +106,8 @@ impl ResponseMemory {
         (self.limiter().free_bytes() / FREE_MEMORY_DIVISOR).max(MIN_READ_BYTES)
     }
 
-    /// True if a response that has `bytes` already may wait for further reads. If such responses could take all
-    /// memory, they would wait for each other.
+    /// True if a response that already holds `bytes` may wait for further reads. Otherwise partial responses could
+    /// hold all memory and deadlock.
     #[must_use]
     pub fn may_grow(&self, bytes: usize) -> bool {
         bytes <= SMALL_RESPONSE_BYTES || bytes < self.limiter().free_bytes() / FREE_MEMORY_DIVISOR
@@ -123,17 +123,17 @@ impl ResponseMemory {
     /// Charges a message that is ready to be sent, instead of the records that were read for it, until the result is
     /// dropped.
     #[must_use]
-    pub fn take(&self, bytes: usize) -> Option<ResponseReservation> {
-        if std::mem::take(&mut locked(&self.pending).is_read) {
-            // The client can ask for more only after it has read this message. If it is slow, that takes precedence.
+    pub fn charge_message(&self, bytes: usize) -> Option<ResponseReservation> {
+        if std::mem::take(&mut locked(&self.pending).responds_to_read) {
+            // The client counts as fast from now on, unless it turns out to read a response slowly.
             locked(&self.connection.history).has_read_promptly = true;
         }
-        self.take_partial(bytes).inspect(ResponseReservation::mark_ready)
+        self.charge_partial_message(bytes).inspect(ResponseReservation::mark_ready)
     }
 
-    /// Like [`ResponseMemory::take`], for the first part of a message that needs further reads.
+    /// Like [`ResponseMemory::charge_message`], for the first part of a message that needs further reads.
     #[must_use]
-    pub fn take_partial(&self, bytes: usize) -> Option<ResponseReservation> {
+    pub fn charge_partial_message(&self, bytes: usize) -> Option<ResponseReservation> {
         let reservation = {
             let mut pending = locked(&self.pending);
             pending.is_granted = false;
@@ -149,10 +149,10 @@ impl ResponseMemory {
         Some(reservation)
     }
 
-    /// Like [`ResponseMemory::take`], until the last slice of the returned message is dropped.
+    /// Like [`ResponseMemory::charge_message`], until the last slice of the returned message is dropped.
     #[must_use]
     pub fn attach(&self, message: Bytes) -> Bytes {
-        match self.take(message.len()) {
+        match self.charge_message(message.len()) {
             Some(reservation) => Bytes::from_owner(ChargedMessage { message, _reservation: reservation }),
             None => message,
         }
@@ -192,27 +192,27 @@ impl ResponseMemory {
     pub(crate) fn release(&self) {
         let previous = std::mem::replace(
             &mut *locked(&self.pending),
-            PendingResponse { is_read: true, ..PendingResponse::default() },
+            PendingResponse { responds_to_read: true, ..PendingResponse::default() },
         );
         drop(previous);
     }
 
-    /// Starts a read. If the connection's previous read was refused, waits until its records can be charged. Returns
+    /// Starts a read. If the connection's previous read was rejected, waits until its records can be charged. Returns
     /// false if that is not the case by `until`. Cancel safe.
     pub(crate) async fn begin_read(&self, context: &RequestContext, until: Instant) -> bool {
         self.release();
-        let refused = {
+        let rejected = {
             let mut history = locked(&self.connection.history);
             history.client = (context.host, context.client_id.clone());
-            history.refused
+            history.rejected
         };
-        let Some(refused) = refused else { return true };
+        let Some(rejected) = rejected else { return true };
         loop {
             let recheck_at = until.min(Instant::now() + RECHECK_INTERVAL);
-            if let Some(reservation) = self.limiter().wait(&self.connection, refused, recheck_at).await {
+            if let Some(reservation) = self.limiter().wait(&self.connection, rejected, recheck_at).await {
                 let mut pending = locked(&self.pending);
                 (pending.reservation, pending.is_granted) = (Some(reservation), true);
-                locked(&self.connection.history).refused = None;
+                locked(&self.connection.history).rejected = None;
                 return true;
             }
             if recheck_at == until {
@@ -246,8 +246,8 @@ impl ResponseMemory {
     }
 
     /// True if the connection's next read waits for memory.
-    pub(crate) fn was_refused(&self) -> bool {
-        locked(&self.connection.history).refused.is_some()
+    pub(crate) fn was_rejected(&self) -> bool {
+        locked(&self.connection.history).rejected.is_some()
     }
 
     /// Fails the partitions of a forwarded fetch if their records cannot be charged.

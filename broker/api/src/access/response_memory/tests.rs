@@ -33,7 +33,7 @@ impl Reader {
     /// Returns a response, which holds its memory until it is dropped.
     async fn read(&self, bytes: usize) -> Option<ResponseReservation> {
         self.context.read_within_memory(|| async { Ok(bytes) }, |bytes| *bytes).await.unwrap();
-        self.memory.take(bytes)
+        self.memory.charge_message(bytes)
     }
 }
 
@@ -101,7 +101,7 @@ async fn reader_that_never_reads_is_closed_for_a_slow_one_after_a_minute() {
     let limiter = limiter();
     let stalled = stall_readers(&limiter);
     let slow = Reader::new(&limiter, "other");
-    let response = slow.memory.take(MIB);
+    let response = slow.memory.charge_message(MIB);
     tokio::time::advance(Duration::from_secs(5)).await;
     drop(response);
     let started = Instant::now();

@@ -98,7 +98,7 @@ fn loaded_and_new_members_share_equal_subscriptions() {
     assert_eq!(copies.len(), 2);
 }
 
-/// Every broker computes the assignment itself, so the checksum is that of the released brokers.
+/// Every broker computes the assignment itself, so the result must equal that of released brokers, whose checksum this test pins.
 #[test]
 fn history_has_the_stored_form_and_sizes_of_older_brokers() {
     let subscriptions: [&[&str]; 5] = [&["a"], &["a", "b"], &["c.*", "a"], &["c.x", "c.y", "a"], &["b", "d"]];

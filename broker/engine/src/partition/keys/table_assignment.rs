@@ -104,7 +104,7 @@ impl TableAssignment {
     }
 }
 
-/// The leader of the stored vote may be gone, but only a running one reports a commit.
+/// `current_leader` can come from the stored vote and name a stopped broker. Only a running leader sets `cluster_committed`.
 fn has_running_leader(replica: &Replica) -> bool {
     let metrics = replica.core().group.metrics();
     let current = metrics.borrow_watched();

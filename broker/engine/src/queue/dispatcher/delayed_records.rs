@@ -77,7 +77,7 @@ impl QueueDispatcher {
             to_column(entry.expires_ms),
             entry.bytes as u64,
             entry.error,
-            entry.worker.map_or(0, |worker| self.texts.acquire(worker, self.allowance.floor_bytes)),
+            entry.worker.map_or(0, |worker| self.texts.acquire(worker, self.allowance.guaranteed_bytes)),
             HOLDERS.iter().position(|holder| *holder == entry.last_holder).unwrap_or(0) as u64,
             entry.key.is_some().into(),
             entry.key.unwrap_or(0),
@@ -138,7 +138,7 @@ impl QueueDispatcher {
     /// credit. Delivering another record earns one, and all are restored when nothing is ready.
     pub(super) fn promote_due(&mut self, now_ms: i64) {
         if self.ready.is_empty() {
-            self.due_credits = self.due_batch();
+            self.due_credits = self.due_batch_size();
         }
         while let Some((due_ms, offset)) = self.delayed.first()
             && due_ms <= now_ms.min(self.ticked_ms)

@@ -20,8 +20,8 @@ impl QueueDispatcher {
     /// Sets how much memory the dispatcher may use. Above that, it stops reading, and evicts error texts.
     pub fn set_allowance(&mut self, allowance: MemoryAllowance) {
         self.allowance = allowance;
-        // Texts are evicted when others are added. This is for a floor that has shrunk a lot since.
-        self.texts.shrink_to(allowance.floor_bytes.saturating_mul(2));
+        // Texts are otherwise evicted only when one is added, so evict here if the guaranteed memory has more than halved.
+        self.texts.shrink_to(allowance.guaranteed_bytes.saturating_mul(2));
     }
 
     /// The memory of the ready records, and of the cached contents of all records.
@@ -52,9 +52,9 @@ impl QueueDispatcher {
     }
 
     /// True if the unfinished records take more than this many eighths of their limit.
-    fn exceeds(&self, eighths: usize) -> bool {
-        let MemoryAllowance { state_bytes, floor_bytes, .. } = self.allowance;
-        let limit = |bytes: usize| bytes.max(floor_bytes) / 8 * eighths;
+    fn uses_eighths_of_limit(&self, eighths: usize) -> bool {
+        let MemoryAllowance { state_bytes, guaranteed_bytes, .. } = self.allowance;
+        let limit = |bytes: usize| bytes.max(guaranteed_bytes) / 8 * eighths;
         // Until it has found the inherited leases, the dispatcher reads beyond its read-ahead.
         let ready_bytes = if self.has_unread_leases() { self.ready.len() * PENDING_RECORD_BYTES } else { 0 };
         // Even a healthy keyed queue reads as far as it may, in search of more keys, so it gets less.
@@ -66,7 +66,7 @@ impl QueueDispatcher {
     /// True if the dispatcher starts no read, because its unfinished records are near their memory limit.
     #[must_use]
     pub fn is_full(&self) -> bool {
-        self.exceeds(7)
+        self.uses_eighths_of_limit(7)
     }
 
     /// The memory that this dispatcher may use for read-ahead.
@@ -75,7 +75,7 @@ impl QueueDispatcher {
     }
 
     /// True if so many records are ready that the dispatcher starts no read.
-    pub(super) fn has_read_ahead(&self) -> bool {
+    pub(super) fn is_read_ahead_full(&self) -> bool {
         let is_enough = self.ready.len() >= MAX_READY_RECORDS
             || self.ready.len() >= MIN_READY_RECORDS
                 && self.read_ahead_bytes() >= self.max_read_ahead_bytes() / 2;
@@ -87,7 +87,7 @@ impl QueueDispatcher {
     #[must_use]
     pub fn accepts_records(&self) -> bool {
         let can_read_ahead = self.ready.len() < 2 * MIN_READY_RECORDS || self.can_cache(0);
-        (can_read_ahead || self.has_unread_leases()) && !self.exceeds(8)
+        (can_read_ahead || self.has_unread_leases()) && !self.uses_eighths_of_limit(8)
     }
 
     /// True if the read-ahead has space for the contents of a record.
@@ -96,8 +96,8 @@ impl QueueDispatcher {
         self.read_ahead_bytes() + bytes <= self.max_read_ahead_bytes()
     }
 
-    /// How many due records become ready together. They alone must not make [`Self::has_read_ahead`] true.
-    pub(super) fn due_batch(&self) -> usize {
+    /// How many due records become ready together. They alone must not make [`Self::is_read_ahead_full`] true.
+    pub(super) fn due_batch_size(&self) -> usize {
         (self.max_read_ahead_bytes() / 4 / PENDING_RECORD_BYTES)
             .clamp(MIN_READY_RECORDS / 2, MAX_READY_RECORDS / 2)
     }
@@ -105,7 +105,7 @@ impl QueueDispatcher {
     /// True if another due record can become ready. A full dispatcher needs some to finish before it can shrink.
     pub(super) fn can_unpack(&self) -> bool {
         let unblocked = self.pending.len().saturating_sub(self.key_queues.blocked_len());
-        unblocked < self.due_batch() || !self.is_full()
+        unblocked < self.due_batch_size() || !self.is_full()
     }
 
     /// Total size of the records cached in memory.

@@ -75,7 +75,7 @@ impl QueueDispatcher {
     pub(super) fn remember_final_lease(&mut self, offset: u64, lease: u64) {
         let [newer, older] = &mut self.final_leases;
         newer.insert([offset, lease]);
-        if newer.len() >= MAX_FINAL_LEASES || newer.memory_bytes() > self.allowance.floor_bytes / 4 {
+        if newer.len() >= MAX_FINAL_LEASES || newer.memory_bytes() > self.allowance.guaranteed_bytes / 4 {
             *older = std::mem::take(newer);
         }
     }

@@ -7,10 +7,10 @@ use std::sync::Arc;
 /// The memory of a text's entries in both maps.
 const ENTRY_BYTES: usize = 144;
 
-/// Refers to a text, which may have been evicted. 0 means no text. The lowest bit is set for a lasting text.
+/// Refers to a text, which may have been evicted. 0 means no text. The lowest bit is set for one of the earliest texts, which are evicted last.
 pub(super) type TextId = u64;
 
-/// Half of the space holds lasting texts, which show how an incident began. The newest texts share the rest.
+/// Half of the space holds the earliest texts, which show how an incident began. The newest texts share the rest.
 #[derive(Debug, Default)]
 pub(super) struct SharedTexts {
     /// Each text with its number of references, in the order of eviction.

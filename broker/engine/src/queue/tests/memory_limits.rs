@@ -5,7 +5,7 @@ use super::*;
 const JOBS: u64 = 20_000;
 const BACKOFF_MS: i64 = 1_200_000;
 const ALLOWANCE: MemoryAllowance =
-    MemoryAllowance { state_bytes: 2 << 20, read_ahead_bytes: 4 << 20, floor_bytes: 64 << 10 };
+    MemoryAllowance { state_bytes: 2 << 20, read_ahead_bytes: 4 << 20, guaranteed_bytes: 64 << 10 };
 
 /// A dispatcher with its ack state, and a log in which each record's key is derived from its offset.
 struct Leader {
@@ -108,7 +108,7 @@ fn job_in_backoff_takes_a_few_dozen_bytes_and_blocks_no_other() {
 
         leader.now_ms += 2 * BACKOFF_MS;
         assert_eq!(leader.work(|_| false), JOBS);
-        assert!(leader.dispatcher.state_bytes() < ALLOWANCE.floor_bytes);
+        assert!(leader.dispatcher.state_bytes() < ALLOWANCE.guaranteed_bytes);
     }
 }
 
@@ -215,7 +215,7 @@ fn dispatcher_works_within_its_floor_when_no_memory_is_left() {
     leader.dispatcher.set_allowance(MemoryAllowance {
         state_bytes: 0,
         read_ahead_bytes: 0,
-        floor_bytes: 8 << 10,
+        guaranteed_bytes: 8 << 10,
     });
     assert_eq!(leader.work(|offset| offset % 1_000 == 0), JOBS);
     assert!(leader.dispatcher.state_bytes() < 24 << 10, "{}", leader.dispatcher.state_bytes());
@@ -264,7 +264,7 @@ fn full_schedule_reads_on_and_delivers_every_record_when_it_is_due() {
             dispatcher.set_allowance(MemoryAllowance {
                 state_bytes: 0,
                 read_ahead_bytes: 0,
-                floor_bytes: 32 << 10,
+                guaranteed_bytes: 32 << 10,
             });
             dispatcher.tick(now_ms);
             if dispatcher.is_full() {

@@ -135,7 +135,7 @@ async fn read_page(mut session: ReadSession) -> Result<RecordPage, HttpProblem> 
         if is_memory_short || started.elapsed() >= PAGE_TIME_BUDGET.max(session.wait) {
             break true;
         }
-        _charged_records = memory.as_ref().and_then(|memory| memory.take_partial(bytes));
+        _charged_records = memory.as_ref().and_then(|memory| memory.charge_partial_message(bytes));
     };
     let cursor = session.cursor_tracker.cursor();
     let next = (is_truncated && session.reader.has_more(cursor)).then(|| cursor.to_string());

@@ -403,7 +403,7 @@ impl WebSocketSession {
         match event {
             Ok(ReadEvent::Records(records)) => {
                 let bytes = records.iter().map(RecordWithTopicPartition::estimated_size).sum();
-                let _memory = self.reader.response_memory().and_then(|memory| memory.take(bytes));
+                let _memory = self.reader.response_memory().and_then(|memory| memory.charge_message(bytes));
                 let mut records = VecDeque::from(records);
                 while !records.is_empty() {
                     let chunk = self.decoder.decode_chunk(&mut records, DECODE_CHUNK_RECORDS).await;

@@ -291,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn lasting_shortage_of_response_memory_degrades_the_broker() {
+    fn long_wait_for_response_memory_degrades_the_broker() {
         let mut recent = recent_counts(0, 0);
         assert_eq!(recent.evaluate_connections(1, 100, LONG_MEMORY_WAIT / 2).health, HealthLevel::Healthy);
         assert_eq!(recent.evaluate_connections(1, 100, LONG_MEMORY_WAIT).health, HealthLevel::Degraded);

@@ -8,10 +8,10 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::log_reads::MAX_READ_BYTES;
 
-/// The floors of all partitions add up to this fraction (1/8) of the limit, unless each is at its minimum.
-const FLOORS_DIVISOR: usize = 8;
-const MIN_FLOOR_BYTES: usize = 8 << 10;
-const MAX_FLOOR_BYTES: usize = 4 << 20;
+/// The guaranteed bytes of all partitions add up to this fraction (1/8) of the limit, unless each is at its minimum.
+const GUARANTEES_DIVISOR: usize = 8;
+const MIN_GUARANTEED_BYTES: usize = 8 << 10;
+const MAX_GUARANTEED_BYTES: usize = 4 << 20;
 const MIN_READ_BYTES: usize = 16 << 10;
 /// This many reads may be in flight beyond the budget, so that no queue waits for another one's workers.
 const MAX_OVERDRAFT_READS: usize = 4;
@@ -60,12 +60,12 @@ impl PartitionMemory {
         let left_by_others = |memory_use, own: &MemoryReservation| {
             budget.limit(memory_use).saturating_sub(budget.used(memory_use).saturating_sub(own.bytes()))
         };
-        let floor_bytes =
-            budget.limit(MemoryUse::QueueState) / FLOORS_DIVISOR / Arc::strong_count(&self.shared);
+        let guaranteed_bytes =
+            budget.limit(MemoryUse::QueueState) / GUARANTEES_DIVISOR / Arc::strong_count(&self.shared);
         dispatcher.set_allowance(MemoryAllowance {
             state_bytes: left_by_others(MemoryUse::QueueState, &self.state),
             read_ahead_bytes: left_by_others(MemoryUse::QueueReadAhead, &self.read_ahead),
-            floor_bytes: floor_bytes.clamp(MIN_FLOOR_BYTES, MAX_FLOOR_BYTES),
+            guaranteed_bytes: guaranteed_bytes.clamp(MIN_GUARANTEED_BYTES, MAX_GUARANTEED_BYTES),
         });
     }
 
