@@ -31,10 +31,6 @@ impl RecordQueuesByKey {
         self.active_len + self.blocked_len
     }
 
-    pub(super) fn blocked_len(&self) -> usize {
-        self.blocked_len
-    }
-
     pub(super) fn memory_bytes(&self) -> usize {
         self.queues.len() * KEY_BYTES + self.blocked_len * BLOCKED_OFFSET_BYTES
     }

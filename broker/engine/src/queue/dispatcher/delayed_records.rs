@@ -172,12 +172,14 @@ impl QueueDispatcher {
         }
     }
 
-    /// Adds the next records without reading them, as long as an earlier dispatcher has delivered them. The caller
-    /// must check the expiry of such a record when it loads it. A keyed queue needs the keys, so it skips nothing.
-    pub fn skip_retries(&mut self) {
+    /// Adds the next records below `log_end` without reading them, as long as an earlier dispatcher has delivered them.
+    /// The caller must check the expiry of such a record when it loads it. A keyed queue needs the keys, so it skips
+    /// nothing.
+    pub fn skip_retries(&mut self, log_end: u64) {
         for _ in 0..MAX_SKIPPED_RETRIES {
             let offset = self.done.range_end(self.next_offset).unwrap_or(self.next_offset);
-            let is_retry = self.retries.get(offset).is_some_and(|retry| retry.attempts > 0);
+            let is_retry =
+                offset < log_end && self.retries.get(offset).is_some_and(|retry| retry.attempts > 0);
             if self.policy.keyed || !is_retry || self.unread_leases.contains_key(&offset) || self.is_full() {
                 return;
             }

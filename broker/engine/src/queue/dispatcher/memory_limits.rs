@@ -5,7 +5,7 @@
 
 use super::QueueDispatcher;
 use super::unacked_record::{BlockedRecordAckState, LeaseHolder, RecordDeliveryState, UnackedRecord};
-use crate::queue::MemoryAllowance;
+use crate::queue::{MemoryAllowance, PendingDeadLetter};
 
 /// The memory of a record in `pending`, whose nodes are about half full, and in the set of its state.
 const PENDING_RECORD_BYTES: usize = 2 * size_of::<UnackedRecord>() + 48;
@@ -102,10 +102,12 @@ impl QueueDispatcher {
             .clamp(MIN_READY_RECORDS / 2, MAX_READY_RECORDS / 2)
     }
 
-    /// True if another due record can become ready. A full dispatcher needs some to finish before it can shrink.
+    /// True if another due record can become ready. A full dispatcher needs some to finish before it can shrink, so it
+    /// waits only for records that do finish without further ones.
     pub(super) fn can_unpack(&self) -> bool {
-        let unblocked = self.pending.len().saturating_sub(self.key_queues.blocked_len());
-        unblocked < self.due_batch_size() || !self.is_full()
+        let dead_letters = self.dead_letter_bytes / size_of::<PendingDeadLetter>();
+        let finishing = self.ready.len() + self.leased.len() + self.suspect_count() + dead_letters;
+        finishing < self.due_batch_size() || !self.is_full()
     }
 
     /// Total size of the records cached in memory.

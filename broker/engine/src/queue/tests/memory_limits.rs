@@ -34,7 +34,7 @@ impl Leader {
     }
 
     fn receive(&mut self, max_records: usize) -> Vec<DispatchedRecord> {
-        self.dispatcher.skip_retries();
+        self.dispatcher.skip_retries(self.end);
         self.dispatcher.tick(self.now_ms);
         while let Some(offset) = self.dispatcher.next_read_offset().filter(|offset| *offset < self.end) {
             let (key, expires_ms) = (Some((self.key)(offset)), self.now_ms + 9 * BACKOFF_MS);
@@ -210,7 +210,28 @@ fn blocked_key_stops_at_a_quarter_of_the_allowance_and_resumes_with_more_memory(
 }
 
 #[test]
-fn dispatcher_works_within_its_floor_when_no_memory_is_left() {
+fn full_keyed_queue_retries_its_failed_jobs_and_recovers() {
+    let mut leader = Leader::new(true, JOBS);
+    leader.key = |offset| offset % 1_000;
+    leader.dispatcher.set_allowance(MemoryAllowance { read_ahead_bytes: 1 << 20, ..ALLOWANCE });
+    assert_eq!(leader.work(|_| true), 1_000);
+    assert!(leader.dispatcher.is_full());
+    leader.now_ms += 2 * BACKOFF_MS;
+    assert_eq!(leader.work(|_| false), JOBS);
+}
+
+#[test]
+fn imported_retry_at_the_end_of_the_log_waits_for_its_record() {
+    let mut leader = Leader::new(false, 0);
+    leader.stored.retries.insert(0, RecordRetryState { attempts: 1, ..Default::default() });
+    leader.restart();
+    assert_eq!(leader.work(|_| false), 0);
+    leader.end = 1;
+    assert_eq!(leader.work(|_| false), 1);
+}
+
+#[test]
+fn dispatcher_works_within_its_guaranteed_memory_when_no_memory_is_left() {
     let mut leader = Leader::new(false, JOBS);
     leader.dispatcher.set_allowance(MemoryAllowance {
         state_bytes: 0,

@@ -105,7 +105,7 @@ impl QueueTask {
                 dispatcher.set_crash_backoff(backoff);
                 partition.outbox.acked.iter().for_each(|range| dispatcher.cancel_unread(range));
                 partition.dispatcher = Some(dispatcher);
-                partition_io::skip_retries(partition);
+                partition_io::skip_retries(partition, &self.queue);
                 (partition.has_ack_state, partition.init_failed) = (true, false);
             }
             Err(error) => {
@@ -228,7 +228,7 @@ impl QueueTask {
             let has_reached_end = chunk.has_reached_end;
             let was_accepted = partition_io::add_chunk(partition, chunk, &self.queue, &self.selector, now_ms);
             partition.memory.record_read(was_accepted);
-            partition_io::skip_retries(partition);
+            partition_io::skip_retries(partition, &self.queue);
             if has_reached_end && was_accepted {
                 partition_io::start_filter_watch(
                     partition,

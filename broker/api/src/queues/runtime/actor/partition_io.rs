@@ -115,6 +115,7 @@ pub(crate) fn add_chunk(
         if offset > dispatcher.next_offset() {
             // The skipped offsets were removed by compaction or are already acknowledged.
             skip_gap(dispatcher, &mut partition.outbox.acked, offset, now_ms);
+            dispatcher.advance_to(offset);
         }
         if !dispatcher.needs_record(offset) {
             continue;
@@ -153,11 +154,14 @@ pub(crate) fn add_chunk(
 }
 
 /// Passes over the records in backoff that an earlier dispatcher has left, and charges the dispatcher's memory. A
-/// delayed record is always read, because only its header can prove that it is due.
-pub(crate) fn skip_retries(partition: &mut QueuePartitionLeaderState) {
+/// delayed record is always read, because only its header can prove that it is due, and so is a record that a changed
+/// filter may exclude.
+pub(crate) fn skip_retries(partition: &mut QueuePartitionLeaderState, queue: &QueueDefinition) {
     partition.update_memory();
-    if partition.topic.as_ref() != delayed_record_delivery::SCHEDULE_TOPIC {
-        partition.dispatcher.iter_mut().for_each(QueueDispatcher::skip_retries);
+    if partition.topic.as_ref() != delayed_record_delivery::SCHEDULE_TOPIC && queue.settings.filter.is_none()
+    {
+        let log_end = partition.replica.readable_end(Isolation::Committed).0;
+        partition.dispatcher.iter_mut().for_each(|dispatcher| dispatcher.skip_retries(log_end));
         partition.update_memory();
     }
 }
