@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use crate::block::{DELETED, Entry};
+use crate::block::{BLOCK_LEN, DELETED, Entry};
 use crate::error::KeyIndexError;
 use crate::run::{FilteredRun, Run};
 use crate::run_reader::RunCursor;
@@ -19,16 +19,25 @@ const OLDEST_RUN_RATIO: u64 = 2;
 const TOMBSTONE_WEIGHT: u64 = 3;
 /// Smaller runs count as this large, so that a slowly written table has few runs.
 const MIN_RUN_ENTRIES: u64 = 256;
+/// With this many runs, the newest ones are merged whatever their sizes are. Steadily shrinking runs are never due.
+const MANY_RUNS: usize = 48;
+const FORCED_MERGE_RUNS: usize = 8;
 /// The size of the output is estimated from the hash of this many entries, to within a few percent.
 const SAMPLE_ENTRIES: usize = 4096;
 
-/// Returns the position of the oldest run that is due to be merged with all newer ones, and is not before `first`.
-pub(crate) fn plan_merge(runs: &[FilteredRun], first: usize) -> Option<usize> {
-    let (mut start, mut newer, mut tombstones) = (None, 0, 0);
+/// Returns the position of the oldest run that is due to be merged with all newer ones, is not before `first`, and with
+/// them takes at most `max_bytes`.
+pub(crate) fn plan_merge(runs: &[FilteredRun], first: usize, max_bytes: u64) -> Option<usize> {
+    let (mut start, mut newer, mut tombstones, mut bytes) = (None, 0, 0, 0);
     for (index, FilteredRun { run, .. }) in runs.iter().enumerate().skip(first).rev() {
+        bytes += run.blocks * BLOCK_LEN as u64;
+        if bytes > max_bytes {
+            break;
+        }
         let entries = run.entries.max(MIN_RUN_ENTRIES);
         let is_due = match index {
             0 => newer + tombstones * TOMBSTONE_WEIGHT >= entries * OLDEST_RUN_RATIO,
+            _ if runs.len() >= MANY_RUNS && runs.len() - index == FORCED_MERGE_RUNS => true,
             _ => newer >= entries * TIER_RATIO,
         };
         start = is_due.then_some(index).or(start);
@@ -153,5 +162,31 @@ impl RunMerge {
         self.output = RunWriter::new(Run { is_file, ..self.output.run }, expected_entries, self.has_filter);
         self.is_sampling = false;
         std::mem::take(&mut self.sample).into_iter().try_for_each(|entry| self.output.push(store, entry))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn runs(sizes: impl IntoIterator<Item = u64>) -> Vec<FilteredRun> {
+        let run = |entries| Run { entries, blocks: entries, ..Run::default() };
+        sizes.into_iter().map(|entries| FilteredRun { run: run(entries), filter: None }).collect()
+    }
+
+    #[test]
+    fn merge_that_does_not_fit_gives_way_to_a_smaller_one() {
+        let runs = runs([10_000, 10_000, 10_000].into_iter().chain([300; 8]));
+        assert_eq!(plan_merge(&runs, 0, u64::MAX), Some(0));
+        assert_eq!(plan_merge(&runs, 0, 20_000 * BLOCK_LEN as u64), Some(3));
+    }
+
+    #[test]
+    fn steadily_shrinking_runs_are_merged_before_they_stop_the_checkpoints() {
+        let sizes = |count| {
+            Vec::from_iter(std::iter::successors(Some(1_u64 << 40), |size| Some(size / 3 * 2)).take(count))
+        };
+        assert_eq!(plan_merge(&runs(sizes(MANY_RUNS - 1)), 1, u64::MAX), None);
+        assert_eq!(plan_merge(&runs(sizes(MANY_RUNS)), 1, u64::MAX), Some(MANY_RUNS - FORCED_MERGE_RUNS));
     }
 }

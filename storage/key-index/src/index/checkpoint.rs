@@ -13,7 +13,7 @@ use crate::run::FilteredRun;
 use crate::run_writer::RunWriter;
 use crate::table::{LogAnchor, ReplicaKey, TableId};
 
-/// Merges keep a table of a billion keys below 45 runs. With this many, they have fallen behind.
+/// With this many runs, the merges of a table have fallen behind.
 const MAX_TABLE_RUNS: usize = 64;
 
 impl KeyIndex {

@@ -22,63 +22,74 @@ const MIN_FILE_ENTRIES: u64 = 16;
 
 impl KeyIndex {
     /// Runs one short step of the background work, and returns true if more remains. Otherwise only a checkpoint can
-    /// create more. Lookups and changes continue meanwhile. Unless `may_write` is set, the step only frees space.
+    /// create more. Lookups and changes continue meanwhile. A merge starts only if its output fits into
+    /// `free_bytes`. If that is 0, the step only frees space, including that of unfinished merges.
     ///
     /// # Errors
     /// Any [`KeyIndexError`].
-    pub fn maintain(&self, may_write: bool) -> Result<bool, KeyIndexError> {
+    pub fn maintain(&self, free_bytes: u64) -> Result<bool, KeyIndexError> {
         let mut merges = locked(&self.merges);
-        let result = self.run_step(&mut merges, may_write);
+        let result = self.run_step(&mut merges, free_bytes);
         self.merge_memory_bytes.store(merges.iter().map(RunMerge::memory_bytes).sum(), Ordering::Relaxed);
         self.fail_on_error(result)
     }
 
-    fn run_step(&self, merges: &mut Vec<RunMerge>, may_write: bool) -> Result<bool, KeyIndexError> {
+    fn run_step(&self, merges: &mut Vec<RunMerge>, free_bytes: u64) -> Result<bool, KeyIndexError> {
         let (store, mut budget) = (self.read(|open| Ok(open.store.clone()))?, STEP_ENTRIES);
         while budget > 0
-            && let Some(run) = self.next_removable_run(merges)?
+            && let Some(run) = self.next_removable_run(merges, free_bytes > 0)?
         {
             // If this fails, the next start removes the run.
             store.remove(&run)?;
             budget = budget.saturating_sub(RUN_OVERHEAD_ENTRIES + if run.is_file { 0 } else { run.entries });
         }
-        if !may_write {
+        if free_bytes == 0 {
             return Ok(budget == 0);
         }
         let mut has_progress = budget == 0;
         for table in self.read(|open| Ok(open.merge_candidates.clone()))? {
-            if budget > 0 && self.start_merge(merges, table)? {
+            if budget > 0 && self.start_merge(merges, table, free_bytes)? {
                 has_progress |= self.advance_merge(merges, &store, &mut budget)?;
             }
         }
         Ok(self.advance_merge(merges, &store, &mut budget)? || has_progress)
     }
 
-    /// Also abandons the merges that would read removed runs.
-    fn next_removable_run(&self, merges: &mut Vec<RunMerge>) -> Result<Option<Run>, KeyIndexError> {
+    /// Also abandons the merges that would read removed runs, and all merges unless `may_write` is set.
+    fn next_removable_run(
+        &self,
+        merges: &mut Vec<RunMerge>,
+        may_write: bool,
+    ) -> Result<Option<Run>, KeyIndexError> {
         let _writer = locked(&self.writer);
         self.write(|open| {
             merges.retain(|merge| {
                 let table = open.manifest.tables.get(&merge.table);
-                let has_inputs = table.is_some_and(|table| merge.find_inputs(&table.runs).is_some());
-                if !has_inputs {
+                let can_continue =
+                    may_write && table.is_some_and(|table| merge.find_inputs(&table.runs).is_some());
+                if !can_continue {
                     open.removable.push(merge.partial_output());
                     open.merge_candidates.insert(merge.table);
                 }
-                has_inputs
+                can_continue
             });
             Ok(open.removable.pop())
         })
     }
 
     /// Returns true if it has added a merge to `merges`.
-    fn start_merge(&self, merges: &mut Vec<RunMerge>, id: TableId) -> Result<bool, KeyIndexError> {
+    fn start_merge(
+        &self,
+        merges: &mut Vec<RunMerge>,
+        id: TableId,
+        free_bytes: u64,
+    ) -> Result<bool, KeyIndexError> {
         let _writer = locked(&self.writer);
         self.write(|open| {
             let runs = open.manifest.tables.get(&id).map_or(&[][..], |table| &table.runs);
             let merged_end =
                 merges.iter().filter_map(|merge| merge.find_inputs(runs)).map(|inputs| inputs.end);
-            let Some(start) = plan_merge(runs, merged_end.max().unwrap_or(0)) else {
+            let Some(start) = plan_merge(runs, merged_end.max().unwrap_or(0), free_bytes) else {
                 open.merge_candidates.remove(&id);
                 return Ok(false);
             };

@@ -52,7 +52,7 @@ fn checkpoint(index: &KeyIndex) {
 fn settle(index: &KeyIndex) {
     for _ in 0..2 {
         checkpoint(index);
-        while index.maintain(true).unwrap() {}
+        while index.maintain(u64::MAX).unwrap() {}
     }
 }
 
@@ -226,8 +226,8 @@ fn full_disk_fails_a_checkpoint_and_a_merge_but_not_the_index() {
         checkpoint(&index);
     }
     disk.set_capacity(disk.bytes_used());
-    assert!(!index.maintain(false).unwrap());
-    assert!(index.maintain(true).unwrap_err().is_transient());
+    assert!(!index.maintain(0).unwrap());
+    assert!(index.maintain(u64::MAX).unwrap_err().is_transient());
     disk.set_capacity(u64::MAX);
     settle(&index);
     assert_eq!((index.size().entries, index.get(table, &key(1)).unwrap()), (KEYS, Some(2 * KEYS + 1)));
@@ -244,7 +244,7 @@ fn backlog_of_merges_is_reported_until_they_have_run() {
         checkpoint(&index);
     }
     assert!(index.has_merge_backlog());
-    assert!(index.maintain(true).unwrap() && !index.has_merge_backlog());
+    assert!(index.maintain(u64::MAX).unwrap() && !index.has_merge_backlog());
 }
 
 #[test]

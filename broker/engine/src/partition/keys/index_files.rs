@@ -76,14 +76,20 @@ pub(super) async fn checkpoint(
     Ok(saved.is_some())
 }
 
+/// A merge of this size runs whenever the broker accepts records, because indexing stops if runs pile up.
+const SMALL_MERGE_BYTES: u64 = 32 << 20;
+
 /// Merges and removes runs, in short jobs of the disk scheduler. Returns only an error that requires a new index.
 pub(super) async fn maintain(shared: &PartitionManagerContext, index: &Arc<KeyIndex>) -> KeyIndexError {
     loop {
         let (index, may_write) = (index.clone(), !shared.disk_guard.rejects_produce());
+        // Like the copy for a new replica, a large merge must never make the broker reject records.
+        let spare_bytes = shared.disk_guard.space_for_new_replicas().unwrap_or(u64::MAX);
+        let free_bytes = if may_write { spare_bytes.max(SMALL_MERGE_BYTES) } else { 0 };
         let step = shared
             .env
             .disk_scheduler
-            .run(DiskWork::Compaction, stop_on_failed_sync(shared, move || index.maintain(may_write)));
+            .run(DiskWork::Compaction, stop_on_failed_sync(shared, move || index.maintain(free_bytes)));
         match record_result(shared, "merging the key index", step.await) {
             Ok(Some(true)) => tokio::task::yield_now().await,
             Ok(Some(false)) if may_write => shared.key_index.checkpointed.notified().await,

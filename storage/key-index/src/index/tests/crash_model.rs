@@ -102,7 +102,7 @@ impl IndexModel {
                 self.index.checkpoint(&[0, 1].map(|log| (replica(log), LogAnchor::default())).into())?;
                 self.logs.iter_mut().for_each(|log| log.checkpointed = log.records.len() as u64);
             }
-            ModelStep::Maintain => _ = self.index.maintain(true)?,
+            ModelStep::Maintain => _ = self.index.maintain(u64::MAX)?,
             ModelStep::Fail { kind, nth } => {
                 self.has_faults |= kind > 0;
                 [

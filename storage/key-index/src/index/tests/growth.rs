@@ -13,7 +13,7 @@ fn fill(index: &KeyIndex, tables: &[TableId], keys: Range<u64>, base: u64) {
         for table in tables {
             if index.is_buffer_full() {
                 checkpoint(index);
-                while index.maintain(true).unwrap() {}
+                while index.maintain(u64::MAX).unwrap() {}
             }
             let mut changes = index.begin_changes(*table);
             (first..end).for_each(|number| changes.push(&number.to_le_bytes(), Some(base + number)));
@@ -67,9 +67,9 @@ fn long_merge_runs_in_steps_and_lets_lookups_and_small_merges_pass() {
     };
     let run_count = || index.read(|open| Ok(open.manifest.runs().count())).unwrap();
     (0..3).for_each(|round| write(0..50_000, round * 50_000));
-    assert!(index.maintain(true).unwrap());
+    assert!(index.maintain(u64::MAX).unwrap());
     (0..8).for_each(|round| write(0..10, 150_000 + round * 10));
-    assert!(index.maintain(true).unwrap());
+    assert!(index.maintain(u64::MAX).unwrap());
     assert_eq!(run_count(), 3 + 1);
     for expected_entries in [150_010, 50_010] {
         assert_eq!(index.size().entries, expected_entries);
@@ -131,4 +131,23 @@ fn ten_times_the_keys_write_at_most_fifteen_times_the_bytes() {
         });
         assert!(large <= 15 * small);
     }
+}
+
+#[test]
+fn unfinished_merge_returns_its_space_when_the_disk_gets_full() {
+    let disk = FaultyDisk::without_crashes();
+    let index = open(&on_disk(&disk), 1024);
+    let (table, _) = assign(&index, 0);
+    for round in 0..3 {
+        let mut changes = index.begin_changes(table);
+        (0..50_000).for_each(|number| changes.push(&key(number), Some(round * 50_000 + number)));
+        changes.commit(0..(round + 1) * 50_000).unwrap();
+        checkpoint(&index);
+    }
+    let used_before = disk.bytes_used();
+    assert!(index.maintain(u64::MAX).unwrap() && disk.bytes_used() > used_before);
+    while index.maintain(0).unwrap() {}
+    assert_eq!(disk.bytes_used(), used_before);
+    settle(&index);
+    assert_eq!((index.size().entries, index.get(table, &key(1)).unwrap()), (50_000, Some(100_001)));
 }
