@@ -3,12 +3,15 @@
 //! A connection buffers up to its window while the broker does not read its requests. The windows of all connections
 //! therefore share a pool, and get smaller as it empties.
 
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// The default of 64 KiB reduces throughput by a quarter.
 const MAX_WINDOW_BYTES: usize = 8 << 20;
-const MIN_WINDOW_BYTES: usize = 256 << 10;
+/// Idle connections empty the pool too, so the smallest window grows with the pool, within this range.
+const MIN_WINDOW_BYTES: RangeInclusive<usize> = 256 << 10..=4 << 20;
+const MIN_WINDOW_DIVISOR: usize = 256;
 /// A connection takes at most this fraction of what is left in the pool.
 const POOL_DIVISOR: usize = 8;
 
@@ -26,7 +29,9 @@ impl WindowPool {
 
     pub(super) fn take(&self) -> ConnectionWindow {
         let free = self.size.saturating_sub(self.used.load(Ordering::Relaxed));
-        let bytes = (free / POOL_DIVISOR).clamp(MIN_WINDOW_BYTES, MAX_WINDOW_BYTES);
+        let min_bytes =
+            (self.size / MIN_WINDOW_DIVISOR).clamp(*MIN_WINDOW_BYTES.start(), *MIN_WINDOW_BYTES.end());
+        let bytes = (free / POOL_DIVISOR).clamp(min_bytes, MAX_WINDOW_BYTES);
         self.used.fetch_add(bytes, Ordering::Relaxed);
         ConnectionWindow { pool: self.clone(), bytes }
     }
@@ -68,12 +73,13 @@ mod tests {
     fn windows_shrink_with_the_pool_and_grow_again_when_connections_close() {
         let pool = WindowPool::new(64 << 20);
         let windows: Vec<_> = (0..100).map(|_| pool.take()).collect();
-        assert_eq!(
-            [&windows[0], &windows[99]].map(|window| window.bytes),
-            [MAX_WINDOW_BYTES, MIN_WINDOW_BYTES]
-        );
-        assert!(pool.used.load(Ordering::Relaxed) < (64 << 20) + 100 * MIN_WINDOW_BYTES);
+        assert_eq!([&windows[0], &windows[99]].map(|window| window.bytes), [MAX_WINDOW_BYTES, 256 << 10]);
+        assert!(pool.used.load(Ordering::Relaxed) < (64 << 20) + 100 * (256 << 10));
         drop(windows);
         assert_eq!(pool.take().bytes, MAX_WINDOW_BYTES);
+        let large = WindowPool::new(1 << 30);
+        assert!(
+            Vec::from_iter((0..5_000).map(|_| large.take())).iter().all(|window| window.bytes >= 4 << 20)
+        );
     }
 }

@@ -66,7 +66,7 @@ pub fn frontend(config: &GrpcConfig, limits: &LimitsConfig) -> UnboundFrontend {
         Ok(Arc::new(GrpcServer {
             services,
             api: api.clone(),
-            windows: WindowPool::new(memory_limit().fraction(16, usize::MAX)),
+            windows: WindowPool::new(memory_limit().fraction(8, usize::MAX)),
         }))
     })
     .advertise(&config.advertise)

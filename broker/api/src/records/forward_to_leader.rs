@@ -228,6 +228,7 @@ impl RecordsLayer {
         let image = self.access.deps().metadata.image();
         let partitions = request.items.iter().map(|item| (item.topic.as_str(), item.partition));
         let (by_leader, unroutable) = self.group_by_leader(&image, partitions);
+        let was_granted = memory.is_some_and(ResponseMemory::is_granted);
         let max_bytes = request.max_bytes / by_leader.len().max(1);
         let subrequests: Vec<(BrokerId, Vec<usize>, FetchRequest)> = by_leader
             .into_iter()
@@ -250,7 +251,7 @@ impl RecordsLayer {
             async move {
                 let mut results = self.fetch_from_broker(leader, &request, until).await;
                 if let Some(memory) = memory {
-                    memory.charge_or_fail(&mut results);
+                    memory.charge_or_fail(&mut results, was_granted);
                 }
                 (indexes, results)
             }

@@ -35,10 +35,10 @@ pub(super) enum ReadSpeed {
     Slow,
 }
 
-/// The speed of a waiting read, its ticket, and an ID, because the concurrent reads of a connection share a ticket.
+/// The speed of a waiting read, its ticket, and an ID, because the concurrent reads of a stream share a ticket.
 type WaiterKey = (ReadSpeed, u64, u64);
 
-/// A read whose records did not fit. The connection's next request keeps its position in the queue.
+/// A read whose records did not fit. It keeps its position in the queue when it is repeated.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct RejectedRead {
     ticket: u64,
@@ -97,7 +97,6 @@ pub(super) struct ReaderHistory {
     pub(super) client: ClientKey,
     pub(super) has_read_promptly: bool,
     slow_until: Option<Instant>,
-    pub(super) rejected: Option<RejectedRead>,
 }
 
 impl ReaderConnection {
@@ -177,20 +176,19 @@ impl ResponseLimiter {
     }
 
     /// Reserves `bytes` if any memory is free for the connection. One response can thus exceed a limit, so that a
-    /// large batch does not wait for longer than a small one. A rejection is recorded in the connection.
+    /// large batch does not wait for longer than a small one.
     pub(super) fn try_reserve(
         &self,
         connection: &Arc<ReaderConnection>,
         bytes: usize,
-    ) -> Option<ResponseReservation> {
+    ) -> Result<ResponseReservation, RejectedRead> {
         let mut state = locked(&self.state);
         let has_capacity = (self.free_bytes_in(&state) > 0 && state.waiters.is_empty())
             || state.preemptible_bytes < self.max_preemptible_bytes(state.speed(connection));
         if !has_capacity {
-            let rejected = RejectedRead { ticket: state.next_id(), bytes, since: Instant::now() };
-            locked(&connection.history).rejected.get_or_insert(rejected);
+            return Err(RejectedRead { ticket: state.next_id(), bytes, since: Instant::now() });
         }
-        has_capacity.then(|| self.reserve_in(&mut state, connection, bytes))
+        Ok(self.reserve_in(&mut state, connection, bytes))
     }
 
     /// Reserves memory that is already allocated.

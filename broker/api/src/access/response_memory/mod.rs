@@ -20,9 +20,9 @@ use tokio_util::sync::CancellationToken;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-use self::limiter::ReaderConnection;
 pub(crate) use self::limiter::ResponseLimiter;
 pub use self::limiter::ResponseReservation;
+use self::limiter::{ReaderConnection, RejectedRead};
 use crate::RequestContext;
 use crate::access::AccessLayer;
 
@@ -53,6 +53,8 @@ struct PendingResponse {
     is_granted: bool,
     /// True if the next message responds to a read, and so shows the speed of the client.
     responds_to_read: bool,
+    /// Set while the next read has to wait for memory.
+    rejected: Option<RejectedRead>,
 }
 
 impl ResponseLimiter {
@@ -176,12 +178,18 @@ impl ResponseMemory {
             return true;
         }
         if bytes > SMALL_RESPONSE_BYTES && !self.is_granted() {
-            let Some(reservation) = self.limiter().try_reserve(&self.connection, bytes) else {
-                return false;
-            };
-            if let empty @ None = &mut locked(&self.pending).reservation {
-                *empty = Some(reservation);
-                return true;
+            let reserved = self.limiter().try_reserve(&self.connection, bytes);
+            let mut pending = locked(&self.pending);
+            match reserved {
+                Err(rejected) => {
+                    pending.rejected.get_or_insert(rejected);
+                    return false;
+                }
+                Ok(reservation) if pending.reservation.is_none() => {
+                    pending.reservation = Some(reservation);
+                    return true;
+                }
+                Ok(_) => {}
             }
         }
         self.charge(bytes);
@@ -190,29 +198,26 @@ impl ResponseMemory {
 
     /// Releases the records of the request's previous read.
     pub(crate) fn release(&self) {
-        let previous = std::mem::replace(
-            &mut *locked(&self.pending),
-            PendingResponse { responds_to_read: true, ..PendingResponse::default() },
-        );
-        drop(previous);
+        let mut pending = locked(&self.pending);
+        (pending.reservation, pending.is_granted, pending.responds_to_read) = (None, false, true);
     }
 
-    /// Starts a read. If the connection's previous read was rejected, waits until its records can be charged. Returns
-    /// false if that is not the case by `until`. Cancel safe.
-    pub(crate) async fn begin_read(&self, context: &RequestContext, until: Instant) -> bool {
+    /// Starts a read without waiting.
+    fn begin_read_now(&self, context: &RequestContext) {
         self.release();
-        let rejected = {
-            let mut history = locked(&self.connection.history);
-            history.client = (context.host, context.client_id.clone());
-            history.rejected
-        };
-        let Some(rejected) = rejected else { return true };
+        locked(&self.connection.history).client = (context.host, context.client_id.clone());
+    }
+
+    /// Starts a read. If the previous one was rejected, waits until its records can be charged. Returns false if that is
+    /// not the case by `until`. Cancel safe.
+    pub(crate) async fn begin_read(&self, context: &RequestContext, until: Instant) -> bool {
+        self.begin_read_now(context);
+        let Some(rejected) = locked(&self.pending).rejected else { return true };
         loop {
             let recheck_at = until.min(Instant::now() + RECHECK_INTERVAL);
             if let Some(reservation) = self.limiter().wait(&self.connection, rejected, recheck_at).await {
                 let mut pending = locked(&self.pending);
-                (pending.reservation, pending.is_granted) = (Some(reservation), true);
-                locked(&self.connection.history).rejected = None;
+                (pending.reservation, pending.is_granted, pending.rejected) = (Some(reservation), true, None);
                 return true;
             }
             if recheck_at == until {
@@ -245,15 +250,18 @@ impl ResponseMemory {
         locked(&self.pending).is_granted
     }
 
-    /// True if the connection's next read waits for memory.
+    /// True if the next read waits for memory.
     pub(crate) fn was_rejected(&self) -> bool {
-        locked(&self.connection.history).rejected.is_some()
+        locked(&self.pending).rejected.is_some()
     }
 
-    /// Fails the partitions of a forwarded fetch if their records cannot be charged.
-    pub(crate) fn charge_or_fail(&self, results: &mut [Result<FetchResult, ApiError>]) {
-        let batches = results.iter().flatten().flat_map(|fetched| &fetched.batches);
-        if !self.try_charge(batches.map(Bytes::len).sum()) {
+    /// Charges one leader's part of a fetch, or fails its partitions. If the fetch began with a grant, every part is
+    /// charged, because the first to arrive would otherwise starve the others.
+    pub(crate) fn charge_or_fail(&self, results: &mut [Result<FetchResult, ApiError>], was_granted: bool) {
+        let bytes = results.iter().flatten().flat_map(|fetched| &fetched.batches).map(Bytes::len).sum();
+        if was_granted {
+            self.charge(bytes);
+        } else if !self.try_charge(bytes) {
             results.fill(Err(no_response_memory_error()));
         }
     }
@@ -301,13 +309,17 @@ impl RequestContext {
         size: impl Fn(&T) -> usize,
     ) -> Result<T, ApiError> {
         let Some(memory) = &self.response_memory else { return read().await };
-        while memory.begin_read(self, self.memory_deadline()).await {
+        memory.begin_read_now(self);
+        loop {
             let result = read().await?;
             if memory.try_charge(size(&result)) {
                 return Ok(result);
             }
+            drop(result);
+            if !memory.begin_read(self, self.memory_deadline()).await {
+                return Err(no_response_memory_error());
+            }
         }
-        Err(no_response_memory_error())
     }
 
     /// The time until which the request waits for the memory of its response.

@@ -54,7 +54,10 @@ async fn stalled_readers_leave_memory_for_a_fast_one_and_never_delay_a_small_res
     drop(fast.read(MIB).await);
     let stalled = stall_readers(&limiter);
     assert_eq!(stalled.len(), 48);
-    assert!(Reader::new(&limiter, "slow").read(SMALL_RESPONSE_BYTES).now_or_never().is_some());
+    let slow = Reader::new(&limiter, "slow");
+    assert!(
+        slow.read(MIB).now_or_never().is_none() && slow.read(SMALL_RESPONSE_BYTES).now_or_never().is_some()
+    );
     assert!(fast.read(11 * MIB).now_or_never().is_some());
     assert_eq!(fast.memory.allowance(), MIN_READ_BYTES);
     assert!(stalled.iter().all(|(reader, _)| !reader.closed.is_cancelled()));
@@ -132,6 +135,17 @@ async fn read_that_gets_no_memory_fails_before_its_deadline() {
         Reader::new(&limiter, "new").context.with_deadline(Instant::now() + Duration::from_secs(10));
     let error = context.read_within_memory(|| async { Ok(MIB) }, |bytes| *bytes).await.unwrap_err();
     assert!(error.code == ErrorCode::Overloaded && Instant::now() < context.deadline);
+}
+
+#[tokio::test(start_paused = true)]
+async fn rejected_call_delays_no_other_call_on_its_connection() {
+    let limiter = limiter();
+    let _stalled = stall_readers(&limiter);
+    let Reader { memory, context, .. } = Reader::new(&limiter, "slow");
+    assert!(
+        !memory.try_charge(MIB) && memory.begin_read(&context, context.deadline).now_or_never().is_none()
+    );
+    assert_eq!(memory.for_next_request().begin_read(&context, context.deadline).now_or_never(), Some(true));
 }
 
 #[test]
