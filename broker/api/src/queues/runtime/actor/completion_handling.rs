@@ -91,6 +91,7 @@ impl QueueTask {
         state: Result<LoadedAckState, ApiError>,
     ) {
         let (policy, backoff) = (delivery_policy(&self.queue), self.queue.settings.backoff);
+        let queue = self.queue.clone();
         let Some(partition) = self.current_partition(id, generation) else { return };
         partition.in_flight.initializing = false;
         match state {
@@ -105,7 +106,7 @@ impl QueueTask {
                 dispatcher.set_crash_backoff(backoff);
                 partition.outbox.acked.iter().for_each(|range| dispatcher.cancel_unread(range));
                 partition.dispatcher = Some(dispatcher);
-                partition_io::skip_retries(partition, &self.queue);
+                partition_io::skip_retries(partition, &queue);
                 (partition.has_ack_state, partition.init_failed) = (true, false);
             }
             Err(error) => {
