@@ -91,7 +91,8 @@ async fn blocked_key_stops_only_its_queue_and_is_reported_until_it_is_freed() {
         explanation.contains("memory limit for queues") && explanation.contains("never tried"),
         "{explanation}"
     );
-    let worker = tokio::spawn(finish(address, "keyed", 1));
+    let mut workers = tokio::task::JoinSet::new();
+    workers.spawn(finish(address, "keyed", 1));
     let is_reported = async || stdout(&broker, "cluster health").await.contains("memory for queues");
     poll_until(is_reported, |is_reported| *is_reported).await;
 
@@ -112,7 +113,7 @@ async fn blocked_key_stops_only_its_queue_and_is_reported_until_it_is_freed() {
     for chunk in positions.chunks(100) {
         act(address, "keyed", "cancel", &chunk.iter().map(String::as_str).collect::<Vec<_>>()).await;
     }
-    assert_eq!(worker.await.unwrap(), ["free"]);
+    assert_eq!(workers.join_next().await.unwrap().unwrap(), ["free"]);
     poll_until(is_reported, |is_reported| !is_reported).await;
 }
 

@@ -118,11 +118,7 @@ pub(super) async fn start_with_store(
     remote_store: Option<Arc<dyn ObjectStore>>,
     remote_tuning: RemoteStorageTuning,
 ) -> TestBroker {
-    let url = if remote_store.is_some() { "file:///injected" } else { "" };
-    // With this limit, a broker stores eight chunks at a time, whatever the machine's memory.
-    let upload_bytes_per_second = Some(64 << 20);
-    let remote_config =
-        RemoteStorageConfig { url: url.into(), upload_bytes_per_second, ..RemoteStorageConfig::default() };
+    let remote_config = remote_config(remote_store.is_some());
     let listener = TcpNet.listen(spec.addr.parse().unwrap()).await.unwrap();
     let addr = listener.local_addr().unwrap().to_string();
     let fatal = FatalShutdown::new();
@@ -378,4 +374,11 @@ pub(super) fn expected_values(records: std::ops::Range<u64>) -> Vec<String> {
 
 pub(super) fn values(records: &[OwnedRecord]) -> Vec<String> {
     records.iter().map(|record| String::from_utf8(record.value.clone().unwrap().to_vec()).unwrap()).collect()
+}
+
+fn remote_config(has_store: bool) -> RemoteStorageConfig {
+    let url = if has_store { "file:///injected" } else { "" };
+    // With this limit, a broker stores eight chunks at a time, whatever the machine's memory.
+    let upload_bytes_per_second = Some(64 << 20);
+    RemoteStorageConfig { url: url.into(), upload_bytes_per_second, ..RemoteStorageConfig::default() }
 }

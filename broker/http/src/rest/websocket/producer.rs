@@ -48,7 +48,7 @@ struct PendingWrite {
     message: ValidatedProduceRecord,
     id: Value,
     bytes: usize,
-    _permit: InFlightRequestPermit,
+    _permit: Option<InFlightRequestPermit>,
 }
 
 /// A completed produce request.
@@ -80,7 +80,7 @@ impl WebSocketProducer {
         bytes: usize,
         permit: InFlightRequestPermit,
     ) -> Result<(), HttpProblem> {
-        let pending = PendingWrite { message: request.into_outgoing()?, id, bytes, _permit: permit };
+        let pending = PendingWrite { message: request.into_outgoing()?, id, bytes, _permit: Some(permit) };
         self.count += 1;
         self.bytes += bytes;
         match self.topics.get_mut(&pending.message.topic) {
@@ -196,6 +196,7 @@ mod tests {
     fn pending(partition: Option<u32>, acks: Acks, bytes: usize) -> PendingWrite {
         let (partition, record) = (partition.map(PartitionIndex), UnencodedRecord::default());
         PendingWrite {
+            _permit: None,
             message: ValidatedProduceRecord {
                 topic: "t".into(),
                 partition,

@@ -92,8 +92,8 @@ fn process_usage() -> [u64; 3] {
 }
 
 #[test]
+#[expect(clippy::disallowed_methods, reason = "measures the real time")]
 #[ignore = "writes gigabytes; run it alone, with --release and --nocapture"]
-#[expect(clippy::print_stdout, reason = "reports the measurements")]
 fn ten_times_the_keys_write_at_most_fifteen_times_the_bytes() {
     for table_count in [10, 1] {
         let [small, large] = [2_000_000, 20_000_000].map(|keys| {
