@@ -48,7 +48,7 @@ class IncidentSize:
     """The free memory in the allocator, which a small load cannot outweigh."""
 
 
-QUICK = IncidentSize(backlog_mib=60, slow_readers=20, failed_jobs=20_000, large_requests=8, request_bytes=4 * MIB, tolerated_mib=32)
+QUICK = IncidentSize(backlog_mib=60, slow_readers=20, failed_jobs=20_000, large_requests=8, request_bytes=8 * MIB, tolerated_mib=32)
 FULL = IncidentSize(
     backlog_mib=480, slow_readers=100, failed_jobs=1_000_000, large_requests=50, request_bytes=8 * MIB, tolerated_mib=0
 )
@@ -149,6 +149,7 @@ class Incidents:
         self.healthy.client.put(slow_readers.TABLE, slow_readers.KEY, "x" * 900_000)
         count, value = self.size.backlog_mib * 256, os.urandom(2048).hex().encode()
         produce(Producer(KAFKA | {"linger.ms": 500}), topic, [value] * count, slow_readers.PARTITIONS)
+        self.report("after the writes")
         led = [index for index, leader in enumerate(eventually(partial(self.leaders, topic))) if leader == 1]
         replay = Consumer(KAFKA | {"group.id": "replay", "auto.offset.reset": "earliest"})
         with SlowReaders(cluster.broker(1), led, self.size.slow_readers) as readers:

@@ -22,6 +22,7 @@ const SLOW_RESPONSE_TIME: Duration = Duration::from_secs(2);
 const STALLED_RESPONSE_TIME: Duration = Duration::from_secs(60);
 /// How long a reader counts as slow after a slow response.
 const SLOW_READER_EXPIRY: Duration = Duration::from_secs(120);
+const ESTABLISHED_READER_TIME: Duration = Duration::from_secs(5);
 const MAX_SLOW_CLIENTS: usize = 4096;
 
 /// A client's address and client ID, by which it is recognized when it connects again.
@@ -95,13 +96,25 @@ pub(super) struct ReaderConnection {
 #[derive(Debug, Default)]
 pub(super) struct ReaderHistory {
     pub(super) client: ClientKey,
-    pub(super) has_read_promptly: bool,
+    first_response_at: Option<Instant>,
+    /// True once the connection has read for [`ESTABLISHED_READER_TIME`]. Until then, its responses may only have
+    /// filled the socket's buffers.
+    pub(super) is_established: bool,
     slow_until: Option<Instant>,
 }
 
 impl ReaderConnection {
     pub(super) fn new(limiter: Arc<ResponseLimiter>, close: CancellationToken) -> Self {
         Self { limiter, close, history: Mutex::default() }
+    }
+
+    /// Records that a read has been served.
+    pub(super) fn record_read(&self) {
+        let mut history = locked(&self.history);
+        if !history.is_established {
+            history.is_established = history.first_response_at.get_or_insert_with(Instant::now).elapsed()
+                >= ESTABLISHED_READER_TIME;
+        }
     }
 }
 
@@ -115,13 +128,13 @@ impl LimiterState {
         let (history, now) = (locked(&connection.history), Instant::now());
         let is_current = |until: &Instant| *until > now;
         if history.slow_until.as_ref().is_some_and(is_current) {
-            ReadSpeed::Slow
-        } else if history.has_read_promptly {
-            ReadSpeed::Fast
-        } else if self.slow_clients.get(&history.client).is_some_and(is_current) {
-            ReadSpeed::Slow
-        } else {
-            ReadSpeed::Unknown
+            return ReadSpeed::Slow;
+        }
+        // The connections of one client usually become slow together.
+        match (history.is_established, self.slow_clients.get(&history.client).is_some_and(is_current)) {
+            (true, false) => ReadSpeed::Fast,
+            (true, true) | (false, false) => ReadSpeed::Unknown,
+            (false, true) => ReadSpeed::Slow,
         }
     }
 

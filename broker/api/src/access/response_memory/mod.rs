@@ -70,7 +70,7 @@ impl ResponseLimiter {
         let close = CancellationToken::new();
         close.cancel();
         let memory = self.add_connection(close);
-        locked(&memory.connection.history).has_read_promptly = true;
+        locked(&memory.connection.history).is_established = true;
         memory
     }
 
@@ -127,8 +127,7 @@ impl ResponseMemory {
     #[must_use]
     pub fn charge_message(&self, bytes: usize) -> Option<ResponseReservation> {
         if std::mem::take(&mut locked(&self.pending).responds_to_read) {
-            // The client counts as fast from now on, unless it turns out to read a response slowly.
-            locked(&self.connection.history).has_read_promptly = true;
+            self.connection.record_read();
         }
         self.charge_partial_message(bytes).inspect(ResponseReservation::mark_ready)
     }

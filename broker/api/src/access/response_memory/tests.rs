@@ -52,6 +52,8 @@ async fn stalled_readers_leave_memory_for_a_fast_one_and_never_delay_a_small_res
     let limiter = limiter();
     let fast = Reader::new(&limiter, "fast");
     drop(fast.read(MIB).await);
+    tokio::time::advance(Duration::from_secs(5)).await;
+    drop(fast.read(MIB).await);
     let stalled = stall_readers(&limiter);
     assert_eq!(stalled.len(), 48);
     let slow = Reader::new(&limiter, "slow");
@@ -76,6 +78,7 @@ async fn new_reader_displaces_one_overdue_response_whose_client_then_waits_for_t
     };
     drop(tokio::join!(new.read(MIB), close));
     let reconnected = Reader::new(&limiter, "slow");
+    drop(reconnected.read(SMALL_RESPONSE_BYTES).await);
     assert!(tokio::time::timeout(Duration::from_secs(30), reconnected.read(MIB)).await.is_err());
     assert!(stalled.iter().all(|(reader, _)| !reader.closed.is_cancelled()));
     drop(stalled.remove(0));

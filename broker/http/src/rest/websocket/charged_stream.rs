@@ -14,12 +14,15 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Sleep, sleep};
 use wire::api_error::ApiError;
 
+use super::frame_tracker::FrameTracker;
+
 /// A partially received message must make progress within this time, because it holds a part of the budget.
 const READ_STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A connection that is not read while the budget is exhausted.
 pub(super) struct ChargedStream {
     pub(super) stream: BoxStream,
+    pub(super) frames: FrameTracker,
     in_flight: InFlightLimiter,
     /// The bytes received since the last complete message, if there are any. `charging` shares it.
     permit: Option<Arc<Mutex<Option<InFlightRequestPermit>>>>,
@@ -30,7 +33,20 @@ pub(super) struct ChargedStream {
 
 impl ChargedStream {
     pub(super) fn new(stream: BoxStream, in_flight: InFlightLimiter) -> Self {
-        Self { stream, in_flight, permit: None, charging: None, stall_timer: None }
+        Self {
+            stream,
+            frames: FrameTracker::default(),
+            in_flight,
+            permit: None,
+            charging: None,
+            stall_timer: None,
+        }
+    }
+
+    /// Moves the connection into a new value. No message may be partially received.
+    pub(super) fn take_connection(&mut self) -> Self {
+        let closed = Box::new(tokio::io::duplex(1).0);
+        Self::new(std::mem::replace(&mut self.stream, closed), self.in_flight.clone())
     }
 
     /// Returns the permit for the bytes received since the last call, except for those of the last read.
@@ -60,6 +76,7 @@ impl AsyncRead for ChargedStream {
             );
             return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "timed out reading a message")));
         }
+        this.frames.advance(&buf.filled()[before..]);
         let bytes = buf.filled().len() - before;
         let permit = this
             .permit

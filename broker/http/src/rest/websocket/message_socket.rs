@@ -7,12 +7,13 @@
 //! broker: {"produced": {"topic": "orders", "partition": 3, "offset": 4712, …}, "id": 7}
 //! ```
 
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use api::{InFlightLimiter, InFlightRequestPermit};
 use bytes::Bytes;
 use engine::runtime::BoxStream;
-use futures::{SinkExt as _, StreamExt as _};
+use futures::{FutureExt as _, SinkExt as _, StreamExt as _};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -113,27 +114,13 @@ impl ServerMessage {
 /// The server side of a WebSocket.
 pub(crate) struct ServerWebSocket {
     stream: WebSocketStream<ChargedStream>,
-    /// While the previous message is alive, the library reads into a new buffer. Otherwise it would keep the buffer of
-    /// the largest message until the socket closes.
-    previous_message: Option<Message>,
     /// A fragmented message is only partly sent, so no other message may follow.
     is_mid_message: bool,
 }
 
 impl ServerWebSocket {
     pub(crate) async fn new(stream: BoxStream, in_flight: InFlightLimiter) -> Self {
-        let config = WebSocketConfig::default()
-            .read_buffer_size(BUFFER_BYTES)
-            .write_buffer_size(BUFFER_BYTES)
-            .max_message_size(Some(MESSAGE_BYTES_MAX))
-            .max_frame_size(Some(MESSAGE_BYTES_MAX));
-        let stream = WebSocketStream::from_raw_socket(
-            ChargedStream::new(stream, in_flight),
-            Role::Server,
-            Some(config),
-        )
-        .await;
-        Self { stream, previous_message: None, is_mid_message: false }
+        Self { stream: open(ChargedStream::new(stream, in_flight)).await, is_mid_message: false }
     }
 
     /// Returns the next message from the client with the permit for its bytes, or `None` once the socket is closed.
@@ -141,14 +128,22 @@ impl ServerWebSocket {
     /// # Cancel safety
     /// Cancel safe.
     pub(crate) async fn next(&mut self) -> Option<Result<(Message, InFlightRequestPermit), SocketError>> {
-        let next = std::future::poll_fn(|cx| {
-            let _previous = self.previous_message.take();
-            self.stream.poll_next_unpin(cx)
+        let next = std::future::poll_fn(|cx| match self.stream.poll_next_unpin(cx) {
+            Poll::Pending if self.release_read_buffer(cx) => self.stream.poll_next_unpin(cx),
+            polled => polled,
         });
-        Some(next.await?.map(|message| {
-            self.previous_message = Some(message.clone());
-            (message, self.stream.get_mut().take_permit())
-        }))
+        Some(next.await?.map(|message| (message, self.stream.get_mut().take_permit())))
+    }
+
+    /// The library keeps the buffer of its largest frame, so it is replaced once it holds no data. Returns true if it was.
+    fn release_read_buffer(&mut self, cx: &mut Context<'_>) -> bool {
+        let frames = &self.stream.get_ref().frames;
+        let is_idle = frames.largest_frame_bytes > MAX_FRAME_BYTES as u64
+            && frames.is_between_messages()
+            && matches!(self.stream.poll_flush_unpin(cx), Poll::Ready(Ok(())));
+        // Opening has no handshake, so it never waits.
+        let replacement = is_idle.then(|| open(self.stream.get_mut().take_connection()).now_or_never());
+        replacement.flatten().map(|stream| self.stream = stream).is_some()
     }
 
     pub(crate) async fn send(&mut self, message: &ServerMessage) -> Result<(), SocketError> {
@@ -224,6 +219,15 @@ impl ServerWebSocket {
         };
         let _ = tokio::time::timeout(CLOSE_TIMEOUT, closing).await;
     }
+}
+
+async fn open(stream: ChargedStream) -> WebSocketStream<ChargedStream> {
+    let config = WebSocketConfig::default()
+        .read_buffer_size(BUFFER_BYTES)
+        .write_buffer_size(BUFFER_BYTES)
+        .max_message_size(Some(MESSAGE_BYTES_MAX))
+        .max_frame_size(Some(MESSAGE_BYTES_MAX));
+    WebSocketStream::from_raw_socket(stream, Role::Server, Some(config)).await
 }
 
 /// Returns the close frame for `outcome` (RFC 6455, section 7.4.1), or `None` if the client closed the socket

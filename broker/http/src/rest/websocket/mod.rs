@@ -4,6 +4,7 @@
 //! A client that stops reading slows down only itself: nothing more is fetched for it until it resumes.
 
 mod charged_stream;
+mod frame_tracker;
 pub(crate) mod group_member;
 pub(crate) mod message_socket;
 pub(crate) mod producer;
