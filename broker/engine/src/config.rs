@@ -451,7 +451,7 @@ section! {
         /// tenth of the broker's memory limit, which is the machine's memory or the lowest cgroup limit.
         pub tail_cache_bytes: u64 as ByteSizeSetting [AllowedRange::Any] = 0;
         /// Maximum number of partition replicas on this broker. New topics and partitions that would exceed
-        /// the limit are rejected. `none` allows one replica per 1.5 MiB of the broker's memory limit, up to
+        /// the limit purge deleted topics, or are rejected. `none` allows one replica per 1.5 MiB of the broker's memory limit, up to
         /// about two thirds of its open file limit.
         pub replicas: Option<u32> as OptionalNumber [AllowedRange::AtLeast(1)] = None;
         /// Maximum number of consumer groups in the cluster, with or without members. `none` means 250,000, or less

@@ -106,7 +106,9 @@ async fn deleted_topics_yield_their_replicas_to_requests_that_succeed() {
     assert!(!health.contains("limits.replicas") && health.contains(r#""deleted_replicas":39"#), "{health}");
 
     let dry_run = json!({"name": "u", "partitions": 39, "dry_run": true});
-    assert_eq!(send(address, "POST /api/v1/topics", dry_run).await.0, 201);
+    let (status, topic) = send(address, "POST /api/v1/topics", dry_run).await;
+    let warning = r#"would be purged permanently: \"a\", \"b\", \"c\""#;
+    assert!(status == 201 && topic.to_string().contains(warning), "{topic}");
     assert_eq!(create(address, "t", 2).await.0, 409);
     let (status, error) = create(address, "u", 40).await;
     assert!(status == 400 && error.to_string().contains("deleted topics hold another 39"), "{error}");
@@ -114,7 +116,8 @@ async fn deleted_topics_yield_their_replicas_to_requests_that_succeed() {
 
     assert_eq!(create(address, "u", 2).await.0, 201);
     assert_eq!(deleted(address, "name").await, json!(["b", "c"]));
-    assert_eq!(send(address, "PATCH /api/v1/topics/t", json!({"partitions": 3})).await.0, 200);
+    let (status, topic) = send(address, "PATCH /api/v1/topics/t", json!({"partitions": 3})).await;
+    assert!(status == 200 && topic.to_string().contains(r#"were purged permanently: \"b\""#), "{topic}");
     assert_eq!(deleted(address, "name").await, json!(["c"]));
     let delayed = json!({"topic": "t", "value": "v", "delay": "1h"});
     let (status, reply) = send(address, "POST /api/v1/messages", delayed).await;
@@ -156,6 +159,8 @@ async fn operator_purges_deleted_topics_but_never_a_live_one() {
     };
     assert_eq!(purge(&live["topic_id"]).await, 404);
     assert!(!run(&broker, "topic purge t", "").await.status.success(), "a script must pass --yes");
+    assert_eq!(purge(&json!("")).await, 400);
+    assert!(!run(&broker, "topic purge t --id= --yes", "").await.status.success());
     run_ok(&broker, "topic purge t --dry-run").await;
     assert_eq!(deleted(address, "topic_id").await, json!(ids));
 

@@ -247,3 +247,24 @@ async fn only_denials_of_what_the_user_requested_are_audited_as_refused() {
         [("read_topic", "x.*"), ("create_queue", "pattern"), ("read_topic", "t"), ("create_queue", "w")]
     );
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn purge_at_the_replica_limit_is_audited_and_names_only_visible_topics() {
+    let mut config = secure_config();
+    config.limits.replicas = Some(10);
+    let broker = crate::support::start_with(config).await;
+    wait_for_admin(&broker).await;
+    let api = broker.node.api();
+    let acls = vec![allow_acl("carol", AclOperation::All, ResourceKind::Topic, "new")];
+    api.access.alter_acls(&broker_context(), acls, true).await.unwrap();
+    let topic = |name: &str| CreateTopicRequest { name: name.into(), partitions: 6, ..Default::default() };
+    api.topics.create_topic(&broker_context(), topic("secret")).await.unwrap();
+    let delete = DeleteTopicRequest { name: "secret".into(), dry_run: false };
+    api.topics.delete_topic(&broker_context(), delete).await.unwrap();
+
+    let created = api.topics.create_topic(&context_for(cert_principal("carol")), topic("new")).await.unwrap();
+    assert!(created.warnings.iter().any(|warning| warning.ends_with("purged permanently: 1")), "{created:?}");
+    let entry = wait_for_entry(api, |entry| entry["operation"] == "purge_topic").await;
+    assert_eq!([&entry["user"], &entry["names"][0], &entry["outcome"]], ["carol", "secret", "done"]);
+    broker.stop().await;
+}

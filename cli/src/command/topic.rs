@@ -392,7 +392,9 @@ async fn delete(
 /// Formats the note that says when the disk space of deleted topics is reclaimed.
 fn disk_reclaim_note(wait_ms: u64) -> String {
     let wait = humantime::format_duration(Duration::from_millis(wait_ms));
-    format!("disk space is reclaimed in {wait}, or immediately if a disk is nearly full")
+    format!(
+        "disk space is reclaimed in {wait}, or sooner if a disk is nearly full or new topics need the replicas"
+    )
 }
 
 #[cfg(test)]

@@ -52,9 +52,9 @@ impl TopicLayer {
         context: &RequestContext,
         mut request: CreateTopicRequest,
     ) -> BoxFuture<'_, Result<CreateOrUpdateTopicResult, ApiError>> {
-        let deadline = context.deadline;
+        let (deadline, context) = (context.deadline, context.clone());
         self.access.run_admitted(
-            self.access.admit(context, Operation::CreateTopic, &[&request.name]),
+            self.access.admit(&context, Operation::CreateTopic, &[&request.name]),
             async move {
                 let started = Instant::now();
                 if request.replication_factor == 0 {
@@ -100,14 +100,15 @@ impl TopicLayer {
                     self.prepare_remote_storage(request.dry_run, deadline).await?;
                 }
                 let id = create.id;
+                let command =
+                    with_assignment(attributes::create_command(create.clone(), &attrs)?, assignment);
+                warnings.extend(self.propose_new_replicas(&context, command, request.dry_run).await?);
                 if request.dry_run {
                     return Ok(dry_run_result(&image, &create, attrs, warnings));
                 }
                 let (partitions, rf, min_isr) =
                     (create.partitions, create.replication_factor, create.config.min_insync_replicas);
                 let offline_warning = offline_brokers_warning(&image, rf);
-                let command = with_assignment(attributes::create_command(create, &attrs)?, assignment);
-                self.access.propose_metadata(command, deadline).await?;
                 warnings.extend(replication_warnings(rf, min_isr).chain(offline_warning));
                 warnings.extend((!supports_cleanup).then(|| COMPACTION_IGNORED_WARNING.to_owned()));
                 let created =

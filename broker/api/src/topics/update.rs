@@ -48,8 +48,9 @@ impl TopicLayer {
         mut request: UpdateTopicRequest,
     ) -> BoxFuture<'_, Result<CreateOrUpdateTopicResult, ApiError>> {
         let (deadline, is_broker) = (context.deadline, context.principal == Principal::Broker);
+        let context = context.clone();
         self.access.run_admitted(
-            self.access.admit(context, Operation::UpdateTopic, &[&request.name]),
+            self.access.admit(&context, Operation::UpdateTopic, &[&request.name]),
             async move {
                 if request.name != topic_name::AUDIT {
                     reject_internal_topic(&request.name)?;
@@ -109,14 +110,14 @@ impl TopicLayer {
                 }
                 warnings.extend(self.data_loss_warnings(&before, &after, deadline).await);
                 warnings.extend(self.key_placement_warnings(&before, &after, deadline).await);
-                if !request.dry_run {
-                    if let Some(command) = attributes::update_command(change) {
-                        self.access.propose_metadata(command, deadline).await?;
-                    }
-                    if request.partitions > count {
-                        warnings
-                            .extend(self.add_partitions(id, request.partitions, assignment, deadline).await?);
-                    }
+                if let Some(command) = attributes::update_command(change).filter(|_| !request.dry_run) {
+                    self.access.propose_metadata(command, deadline).await?;
+                }
+                if request.partitions > count {
+                    warnings.extend(
+                        self.add_partitions(&context, (id, request.partitions), assignment, request.dry_run)
+                            .await?,
+                    );
                 }
                 let image = self.access.deps().metadata.image();
                 let topic = image.topic_by_id(id).unwrap_or(&before);
@@ -165,23 +166,21 @@ impl TopicLayer {
         ))
     }
 
-    /// Grows a topic to `total` partitions. Returns a warning if some of them have no leader yet.
+    /// Grows a topic to `total` partitions, and returns the warnings.
     async fn add_partitions(
         &self,
-        id: TopicId,
-        total: u32,
+        context: &RequestContext,
+        (id, total): (TopicId, u32),
         assignment: Vec<Vec<BrokerId>>,
-        deadline: Instant,
-    ) -> Result<Option<String>, ApiError> {
-        self.access
-            .propose_metadata(with_assignment(Command::AddPartitions { id, total }, assignment), deadline)
-            .await?;
-        let until = deadline.min(Instant::now() + LEADER_WAIT_TIMEOUT);
-        Ok(self
-            .wait_for_partition_leaders(id, total, until)
-            .await
-            .is_none()
-            .then(|| NO_LEADER_WARNING.to_owned()))
+        dry_run: bool,
+    ) -> Result<Vec<String>, ApiError> {
+        let command = with_assignment(Command::AddPartitions { id, total }, assignment);
+        let mut warnings = Vec::from_iter(self.propose_new_replicas(context, command, dry_run).await?);
+        let until = context.deadline.min(Instant::now() + LEADER_WAIT_TIMEOUT);
+        if !dry_run && self.wait_for_partition_leaders(id, total, until).await.is_none() {
+            warnings.push(NO_LEADER_WARNING.to_owned());
+        }
+        Ok(warnings)
     }
 }
 

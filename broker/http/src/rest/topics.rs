@@ -416,7 +416,8 @@ struct PurgeResultDocument {
 
 async fn purge(req: RestRequest) -> Result<JsonResponse<PurgeResultDocument>, HttpProblem> {
     let (name, dry_run) = (req.path_param("topic"), req.query.flag("dry_run"));
-    let id = req.query.text("id").map(parse_topic_id).transpose()?;
+    // An ID that a script has left empty must not select all topics.
+    let id = req.query.text_allow_empty("id").map(parse_topic_id).transpose()?;
     let request = PurgeTopicRequest { name: name.clone(), id, dry_run };
     let ids = req.api.topics.purge_topic(&req.context, request).await?;
     Ok(PurgeResultDocument { name, topic_ids: ids.iter().map(ToString::to_string).collect(), dry_run }.into())

@@ -140,7 +140,7 @@ pub(crate) struct TopicPurgeArgs {
     #[arg(required = true, add = ArgValueCompleter::new(completion_candidates::deleted_topics))]
     pub(crate) names: Vec<String>,
     /// ID of the topic, if several deleted topics had this name [default: all of them]
-    #[arg(long, value_name = "TOPIC_ID")]
+    #[arg(long, value_name = "TOPIC_ID", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     pub(crate) id: Option<String>,
     /// Do not ask for confirmation
     #[arg(long, short = 'y')]

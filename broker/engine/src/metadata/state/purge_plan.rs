@@ -43,6 +43,16 @@ pub(crate) fn plan_purges(
     Ok(state.needed_purges(&candidates, command))
 }
 
+impl MetadataImage {
+    /// Returns the deleted topics that proposing `command` would purge now, oldest first.
+    pub fn topics_purged_for(&self, command: &Command) -> Vec<TopicId> {
+        if self.purgeable_topics().is_empty() {
+            return Vec::new();
+        }
+        plan_purges(self, command).unwrap_or_default()
+    }
+}
+
 impl MetadataState {
     /// Narrows `candidates`, whose purge lets the command succeed, by bisection.
     fn needed_purges(&self, candidates: &[TopicId], command: &Command) -> Vec<TopicId> {
