@@ -66,12 +66,24 @@ async fn retry_reads_only_its_batch_and_neighbours_share_a_read() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn listing_reads_only_the_batches_of_its_delayed_records() {
-    let delay = |index| if index % 200 == 0 { "1h" } else { "2h" };
-    let (broker, disk) =
-        start_with_messages(|index| json!({"value": "x".repeat(VALUE_BYTES), "delay": delay(index)})).await;
+    let last = BATCHES * BATCH_RECORDS - 1;
+    let delay = |index| {
+        if index == last {
+            "30m"
+        } else if index % 200 == 0 {
+            "1h"
+        } else {
+            "2h"
+        }
+    };
+    let (broker, disk) = start_with_messages(
+        |index| json!({"key": delay(index), "value": "x".repeat(VALUE_BYTES), "delay": delay(index)}),
+    )
+    .await;
     let broker = restart(broker).await;
     let address = http(&broker);
-    wait_for(address, "schedules?limit=1", |page| page["waiting"] == BATCHES * BATCH_RECORDS).await;
+    // The count includes unread records, so only the last record shows that the broker has read them all.
+    wait_for(address, "schedules?limit=1", |page| page["messages"][0]["key"] == "30m").await;
     let (bytes, _) = measure(&disk, get(address, "/api/v1/schedules?limit=4")).await;
     assert!(
         (4 * VALUE_BYTES as u64..4 * MAX_LOOKUP_BYTES).contains(&bytes),

@@ -127,7 +127,7 @@ causes! {
     CatchingUp: "catching-up", Threatens, "A broker is copying the records that its out-of-sync replicas lack.";
     BrokerNotReady: "broker-not-ready", Threatens, "A broker is starting, joining, draining or stopping.";
     PeerConnection: "peer-connection", Threatens, "A broker cannot reach another running broker, or brokers of another cluster connect to it.";
-    BrokerOverloaded: "broker-overloaded", Threatens, "A broker fails to store records, or is near its limit on connections, cache or write-ahead log.";
+    BrokerOverloaded: "broker-overloaded", Threatens, "A broker fails to store records, or is near its limit on connections, memory for responses, cache or write-ahead log.";
     SuspectsWaiting: "suspects-waiting", Threatens, "Crash suspects of a queue keep waiting for a worker that can run them alone.";
     LogTopicMissing: "log-topic-missing", Threatens, "A webhook's log topic does not exist, so its delivery attempts are not logged.";
     CronOverdue: "cron-overdue", Threatens, "A tick of a cron schedule is more than 30 seconds late.";

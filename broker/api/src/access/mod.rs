@@ -11,6 +11,7 @@ pub(crate) mod quota_usage;
 pub(crate) mod quotas;
 pub(crate) mod request_admission;
 pub(crate) mod request_context;
+mod response_admission;
 pub(crate) mod response_memory;
 mod service_state;
 pub(crate) mod set_by;

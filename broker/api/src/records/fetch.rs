@@ -236,7 +236,8 @@ impl RecordsLayer {
         loop {
             let mut until = wait.until;
             if let Some(FetchMemoryWait { memory, context, until: memory_until }) = wait.memory {
-                if !self.access.unless_stopping(memory.begin_read(context, memory_until)).await {
+                if !self.access.unless_stopping(memory.begin_read(&context.client_key(), memory_until)).await
+                {
                     self.read_changed(request, partitions, restricted, None).await;
                     return false;
                 }

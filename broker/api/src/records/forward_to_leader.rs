@@ -171,7 +171,8 @@ impl RecordsLayer {
         let Some(memory) = &context.response_memory else {
             return Ok(self.fetch_at_leaders(&request, until).await);
         };
-        while self.access.unless_stopping(memory.begin_read(context, context.memory_deadline())).await {
+        let client = context.client_key();
+        while self.access.unless_stopping(memory.begin_read(&client, context.memory_deadline())).await {
             request.max_bytes = request.max_bytes.min(memory.allowance());
             let until = if memory.is_granted() { Instant::now() } else { until };
             let responses = self.fetch_and_charge(&request, until, Some(memory)).await;

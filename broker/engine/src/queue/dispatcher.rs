@@ -13,6 +13,7 @@
 mod clock_correction;
 mod crash_suspects;
 mod delayed_records;
+mod delayed_state;
 mod delivery_limits;
 mod inherited_leases;
 mod job_listing;
@@ -34,11 +35,10 @@ use mutant::Mutant;
 use wire::ids::Offset;
 use wire::ids::TopicId;
 
-use self::delayed_records::{BACKOFF_COLUMNS, DueTimeIndex};
+use self::delayed_state::{BACKOFF_COLUMNS, DueTimeIndex, UnloadedRecords};
 use self::shared_texts::SharedTexts;
 use self::suspect_state::CrashSuspects;
 use self::unacked_record::{BlockedRecordAckState, LeaseHolder, RecordDeliveryState, UnackedRecord};
-use self::unloaded_records::UnloadedRecords;
 use super::ack_change::{RecordRetryState, TransferredLease};
 use super::ack_state::AckState;
 use super::dispatcher_types::{

@@ -26,7 +26,7 @@ const ESTABLISHED_READER_TIME: Duration = Duration::from_secs(5);
 const MAX_SLOW_CLIENTS: usize = 4096;
 
 /// A client's address and client ID, by which it is recognized when it connects again.
-pub(super) type ClientKey = (Option<IpAddr>, Arc<str>);
+pub(crate) type ClientKey = (Option<IpAddr>, Arc<str>);
 
 /// How a connection has read its responses, from the highest priority to the lowest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -20,11 +20,9 @@ use tokio_util::sync::CancellationToken;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-pub(crate) use self::limiter::ResponseLimiter;
 pub use self::limiter::ResponseReservation;
+pub(crate) use self::limiter::{ClientKey, ResponseLimiter};
 use self::limiter::{ReaderConnection, RejectedRead};
-use crate::RequestContext;
-use crate::access::AccessLayer;
 
 /// A response of this size fits into the socket's buffer, so it is not charged and never waits.
 const SMALL_RESPONSE_BYTES: usize = 16 << 10;
@@ -35,8 +33,6 @@ const MIN_DECODED_BYTES: usize = 2 << 20;
 const FREE_MEMORY_DIVISOR: usize = 4;
 /// A waiting read checks this often for overdue responses, and for memory that queues have returned.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// A wait ends this long before the request's deadline, so that the client gets the reason.
-const DEADLINE_MARGIN: Duration = Duration::from_secs(1);
 
 /// The memory of one request's response, or of the next message of a stream. Cheap to clone.
 #[derive(Debug, Clone)]
@@ -202,15 +198,15 @@ impl ResponseMemory {
     }
 
     /// Starts a read without waiting.
-    fn begin_read_now(&self, context: &RequestContext) {
+    pub(super) fn begin_read_now(&self, client: &ClientKey) {
         self.release();
-        locked(&self.connection.history).client = (context.host, context.client_id.clone());
+        locked(&self.connection.history).client = client.clone();
     }
 
     /// Starts a read. If the previous one was rejected, waits until its records can be charged. Returns false if that is
     /// not the case by `until`. Cancel safe.
-    pub(crate) async fn begin_read(&self, context: &RequestContext, until: Instant) -> bool {
-        self.begin_read_now(context);
+    pub(crate) async fn begin_read(&self, client: &ClientKey, until: Instant) -> bool {
+        self.begin_read_now(client);
         let Some(rejected) = locked(&self.pending).rejected else { return true };
         loop {
             let recheck_at = until.min(Instant::now() + RECHECK_INTERVAL);
@@ -227,17 +223,17 @@ impl ResponseMemory {
 
     /// Reserves memory for a read of up to `max_bytes` that cannot be undone. Returns the size limit of the read, or
     /// `None` if the connection has got no memory by `until`. Cancel safe.
-    async fn reserve_ahead(
+    pub(super) async fn reserve_ahead(
         &self,
-        context: &RequestContext,
+        client: &ClientKey,
         max_bytes: usize,
         until: Instant,
     ) -> Option<usize> {
-        if !self.begin_read(context, until).await {
+        if !self.begin_read(client, until).await {
             return None;
         }
         let max_bytes = max_bytes.min(self.allowance());
-        if !self.is_granted() && !self.try_charge(max_bytes) && !self.begin_read(context, until).await {
+        if !self.is_granted() && !self.try_charge(max_bytes) && !self.begin_read(client, until).await {
             return None;
         }
         locked(&self.pending).is_granted = true;
@@ -267,63 +263,6 @@ impl ResponseMemory {
 
     fn limiter(&self) -> &ResponseLimiter {
         &self.connection.limiter
-    }
-}
-
-impl AccessLayer {
-    /// Waits until the client has memory for leased records, and returns the size limit for them. Returns `None` if it
-    /// has none by `until`. The caller then charges the records, or releases the memory. Cancel safe.
-    pub(crate) async fn begin_receive(
-        &self,
-        context: &RequestContext,
-        max_bytes: usize,
-        until: Instant,
-    ) -> Option<usize> {
-        let Some(memory) = &context.response_memory else { return Some(max_bytes) };
-        tokio::select! {
-            biased;
-            max_bytes = memory.reserve_ahead(context, max_bytes, until) => max_bytes,
-            () = self.stopping() => None,
-        }
-    }
-
-    /// Returns the result of a wait for memory, or false once the broker is stopping.
-    pub(crate) async fn unless_stopping(&self, has_memory: impl Future<Output = bool>) -> bool {
-        tokio::select! {
-            biased;
-            has_memory = has_memory => has_memory,
-            () = self.stopping() => false,
-        }
-    }
-}
-
-impl RequestContext {
-    /// Repeats a read until its result, of which `size` returns the bytes, fits into the memory for responses.
-    ///
-    /// # Errors
-    /// The error of `read`; `Overloaded` if the result does not fit before the deadline.
-    pub(crate) async fn read_within_memory<T, F: Future<Output = Result<T, ApiError>>>(
-        &self,
-        mut read: impl FnMut() -> F,
-        size: impl Fn(&T) -> usize,
-    ) -> Result<T, ApiError> {
-        let Some(memory) = &self.response_memory else { return read().await };
-        memory.begin_read_now(self);
-        loop {
-            let result = read().await?;
-            if memory.try_charge(size(&result)) {
-                return Ok(result);
-            }
-            drop(result);
-            if !memory.begin_read(self, self.memory_deadline()).await {
-                return Err(no_response_memory_error());
-            }
-        }
-    }
-
-    /// The time until which the request waits for the memory of its response.
-    pub(crate) fn memory_deadline(&self) -> Instant {
-        self.deadline.checked_sub(DEADLINE_MARGIN).unwrap_or(self.deadline)
     }
 }
 

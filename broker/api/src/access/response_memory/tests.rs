@@ -3,6 +3,7 @@ use futures::FutureExt as _;
 use prometheus_client::metrics::counter::Counter;
 
 use super::*;
+use crate::RequestContext;
 
 const MIB: usize = 1 << 20;
 const LONG_WAIT: Duration = Duration::from_secs(3600);
@@ -146,9 +147,13 @@ async fn rejected_call_delays_no_other_call_on_its_connection() {
     let _stalled = stall_readers(&limiter);
     let Reader { memory, context, .. } = Reader::new(&limiter, "slow");
     assert!(
-        !memory.try_charge(MIB) && memory.begin_read(&context, context.deadline).now_or_never().is_none()
+        !memory.try_charge(MIB)
+            && memory.begin_read(&context.client_key(), context.deadline).now_or_never().is_none()
     );
-    assert_eq!(memory.for_next_request().begin_read(&context, context.deadline).now_or_never(), Some(true));
+    assert_eq!(
+        memory.for_next_request().begin_read(&context.client_key(), context.deadline).now_or_never(),
+        Some(true)
+    );
 }
 
 #[test]

@@ -4,21 +4,13 @@
 //! replaces the dispatcher when they are needed.
 
 use super::QueueDispatcher;
-use super::delayed_records::DueTimeIndex;
+use super::delayed_state::{DueTimeIndex, UnloadedRecords};
 use super::parked_records::PARKED_DUE_MS;
 
 /// Fewer delayed records do not free enough memory to be worth reading the log again.
 const MIN_DELAYED_RECORDS: usize = 256;
 /// More than the memory of a delayed record.
 const DELAYED_RECORD_BYTES: usize = 16;
-
-/// The delayed records that the dispatcher has read and forgotten.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct UnloadedRecords {
-    /// The due time and offset of the first one. No later record that was never delivered is in `delayed`.
-    first: (i64, u64),
-    count: usize,
-}
 
 impl QueueDispatcher {
     /// Adds a record that has never been delivered and is not due.
