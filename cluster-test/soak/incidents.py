@@ -150,6 +150,7 @@ class Incidents:
         count, value = self.size.backlog_mib * 256, os.urandom(2048).hex().encode()
         produce(Producer(KAFKA | {"linger.ms": 500}), topic, [value] * count, slow_readers.PARTITIONS)
         self.report("after the writes")
+        cluster.evict_page_cache()
         led = [index for index, leader in enumerate(eventually(partial(self.leaders, topic))) if leader == 1]
         replay = Consumer(KAFKA | {"group.id": "replay", "auto.offset.reset": "earliest"})
         with SlowReaders(cluster.broker(1), led, self.size.slow_readers) as readers:

@@ -123,6 +123,13 @@ class LimitedCluster(Cluster):
             "cpu_secs": self.cpu_secs(broker),
         }
 
+    def evict_page_cache(self) -> None:
+        """Make the brokers read their data from the disk."""
+        for path in self.directory.rglob("*"):
+            with suppress(FileNotFoundError, IsADirectoryError), path.open("rb") as file:
+                os.fdatasync(file.fileno())
+                os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+
     def restart(self, broker: int) -> dict[str, float]:
         """Kill and start a broker, and return the cost of its recovery."""
         assert broker in self.running(), f"broker {broker} exited"

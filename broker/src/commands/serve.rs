@@ -15,8 +15,8 @@ use clap::Args;
 use disk::Disk;
 use disk::faulty::FaultyDisk;
 use engine::runtime::{
-    BrokerEventReporter, Clock, DiskScheduler, Env, FatalShutdown, MemoryBudget, Random, TaskScope, TcpNet,
-    WalDriver, WorkerStandbys, disk_io, memory_limit,
+    BrokerEventReporter, Clock, DiskScheduler, Env, FatalShutdown, MemoryBudget, Random, TaskInterval,
+    TaskScope, TcpNet, WalDriver, WorkerStandbys, disk_io, memory_limit,
 };
 use rustix::process::{Resource, Rlimit, getrlimit, set_parent_process_death_signal, setrlimit};
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -44,6 +44,7 @@ const TARGET_FILE_LIMIT: u64 = 1 << 20;
 /// the OS, in milliseconds. With the default of one second, a loaded broker keeps releasing and reacquiring
 /// the same memory, which costs an eighth of its throughput.
 const PURGE_DELAY_ENV: (&str, &str) = ("MIMALLOC_PURGE_DELAY", "10000");
+const MEMORY_RELEASE_INTERVAL: Duration = Duration::from_secs(20);
 /// Below this memory limit, the allocator returns freed memory at once, although that costs CPU time. With a delay,
 /// it builds mostly empty pages from memory that is still resident, and the process slowly grows far beyond its data.
 const LOW_MEMORY_BYTES: u64 = 1 << 30;
@@ -128,6 +129,7 @@ async fn run_broker(loaded: LoadedConfig) -> anyhow::Result<()> {
         remote_store: None,
         remote_tuning: Default::default(),
     };
+    release_free_memory_periodically(&env);
     let node = start_node(config, env, &mut signals).await?;
     node.api().set_process_info(process_info);
     tokio::select! {
@@ -242,6 +244,22 @@ impl StopSignals {
             _ = self.interrupt.recv() => "SIGINT",
         }
     }
+}
+
+/// The allocator returns memory to the system only when it frees further blocks, so a broker would keep its peak for as
+/// long as it is idle.
+fn release_free_memory_periodically(env: &Env) {
+    env.tasks.every(
+        "releasing free memory",
+        TaskInterval::new(MEMORY_RELEASE_INTERVAL),
+        env.io.clone(),
+        |io| {
+            Box::pin(async {
+                io.run(|| mimalloc::collect(true)).await;
+                Ok(())
+            })
+        },
+    );
 }
 
 fn has_low_memory() -> bool {

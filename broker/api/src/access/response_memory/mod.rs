@@ -122,7 +122,9 @@ impl ResponseMemory {
     /// dropped.
     #[must_use]
     pub fn charge_message(&self, bytes: usize) -> Option<ResponseReservation> {
-        if std::mem::take(&mut locked(&self.pending).responds_to_read) {
+        // A response that is empty for lack of memory says nothing about the client.
+        let responds_to_read = std::mem::take(&mut locked(&self.pending).responds_to_read);
+        if responds_to_read && !self.was_rejected() {
             self.connection.record_read();
         }
         self.charge_partial_message(bytes).inspect(ResponseReservation::mark_ready)

@@ -12,7 +12,7 @@ use disk::{locked, saturating_usize};
 use futures::FutureExt;
 use futures::future::Shared;
 use partition_log::{BufferBackedBatches, CachedRange, LogError, LogReader, ReadOutcome, SegmentChunk};
-use tokio::sync::oneshot;
+use tokio::sync::{Semaphore, oneshot};
 use tokio::time::Instant;
 use wire::ids::{Offset, RaftGroupId};
 use wire::record::BatchHeader;
@@ -24,6 +24,8 @@ use crate::runtime::{DiskScheduler, DiskWork};
 const CHUNKS_AHEAD: usize = 4;
 /// The chunks that a fetch of the default size can overlap.
 const CHUNKS_PER_FETCH: usize = 2;
+/// The disk can be faster than the tasks of many readers, and each read has at least one batch, whatever its size limit.
+const MAX_UNDELIVERED_KIB: usize = 32 << 10;
 const MAX_STREAMS: usize = 1024;
 const STREAM_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -37,6 +39,8 @@ pub(crate) struct ReadAhead {
     max_streams_with_chunks: usize,
     /// What these reads have put into the page cache. Without a limit, a replay would evict the newest records.
     cached: Arc<Mutex<PageCacheLimiter>>,
+    /// One permit for each KiB that has been read from the disk, and that its caller has not received yet.
+    undelivered_kib: Arc<Semaphore>,
 }
 
 struct StreamTable {
@@ -79,6 +83,7 @@ impl ReadAhead {
             max_streams_with_chunks: saturating_usize(max_cached_bytes / 2 / SegmentChunk::BYTES)
                 / CHUNKS_AHEAD,
             cached: Arc::new(Mutex::new(PageCacheLimiter::new(max_cached_bytes))),
+            undelivered_kib: Arc::new(Semaphore::new(MAX_UNDELIVERED_KIB)),
         }
     }
 
@@ -122,7 +127,25 @@ impl ReadAhead {
                 return Ok(batches);
             }
         }
-        let (reader, cached) = (reader.clone(), self.cached.clone());
+        if let Some(batches) = self.run_read(reader, range, true).await? {
+            return Ok(batches);
+        }
+        // The records are in the page cache now.
+        match range.read(reader, true)? {
+            Some(batches) => Ok(batches),
+            None => Ok(self.run_read(reader, range, false).await?.unwrap_or_default()),
+        }
+    }
+
+    /// Reads in a job of the scheduler. With `may_discard`, returns `None` if too many results wait for their callers.
+    async fn run_read(
+        &self,
+        reader: &Arc<LogReader>,
+        range: LogReadRange,
+        may_discard: bool,
+    ) -> Result<Option<BufferBackedBatches>, LogError> {
+        let (reader, cached, undelivered) =
+            (reader.clone(), self.cached.clone(), self.undelivered_kib.clone());
         let read = move || {
             let batches = range.read(&reader, false)?.unwrap_or_default();
             let bytes = total_bytes(&batches);
@@ -130,9 +153,11 @@ impl ReadAhead {
             {
                 limit_cache(&cached, chunk.range());
             }
-            Ok(batches)
+            let permit =
+                undelivered.try_acquire_many_owned(u32::try_from(bytes >> 10).unwrap_or(u32::MAX)).ok();
+            Ok::<_, LogError>((permit.is_some() || !may_discard).then_some((batches, permit)))
         };
-        self.scheduler.run(DiskWork::ColdRead, read).await
+        Ok(self.scheduler.run(DiskWork::ColdRead, read).await?.map(|(batches, _permit)| batches))
     }
 
     fn take_stream(&self, group: RaftGroupId, offset: Offset) -> Option<ReadStream> {

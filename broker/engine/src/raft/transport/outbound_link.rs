@@ -27,6 +27,7 @@ pub(crate) const APPEND_WINDOW: usize = 32 << 20;
 const LIGHT_APPEND_WINDOW: usize = 4 << 20;
 /// The window is counted in units of this size, so that it also limits the number of appends.
 pub(crate) const WINDOW_UNIT: usize = 1 << 10;
+const LARGE_REPLY_BYTES: usize = 256 << 10;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const MIN_RECONNECT_BACKOFF: Duration = Duration::from_millis(20);
 const MAX_RECONNECT_BACKOFF: Duration = Duration::from_secs(1);
@@ -429,12 +430,18 @@ impl OutboundPeerLink {
     ) -> LinkCloseReason {
         let channel = self.channel(class);
         let validated_version = AtomicU64::default();
+        let mut last_len = 0;
         loop {
+            if last_len >= LARGE_REPLY_BYTES {
+                // A reply is charged to the memory budget when its caller runs, so the callers must keep up.
+                tokio::task::yield_now().await;
+            }
             let mut bytes = match incoming.next().await {
                 Ok(Some(bytes)) => bytes,
                 Ok(None) => return LinkCloseReason::Closed,
                 Err(error) => return LinkCloseReason::Connection(error.to_string()),
             };
+            last_len = bytes.len();
             let direction = (!self.is_seed_link_to_member(peers, broker)).then_some(LinkDirection::Outbound);
             if !peers.record_contact(broker, session, direction) {
                 return LinkCloseReason::Dead;
