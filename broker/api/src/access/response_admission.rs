@@ -22,9 +22,10 @@ impl AccessLayer {
         until: Instant,
     ) -> Option<usize> {
         let Some(memory) = &context.response_memory else { return Some(max_bytes) };
+        let client = context.client_key();
         tokio::select! {
             biased;
-            max_bytes = memory.reserve_ahead(&context.client_key(), max_bytes, until) => max_bytes,
+            max_bytes = memory.reserve_ahead(&client, max_bytes, until) => max_bytes,
             () = self.stopping() => None,
         }
     }
