@@ -81,7 +81,7 @@ class Workload:
         self.rounds.append(name)
 
     def change_older_keys(self, cluster: IsolatedCluster, name: str) -> None:
-        """Update and delete a key of the previous round for good, so an index that loses a run is outdated."""
+        """Update and delete a key of the previous round, so an index that loses a run is outdated."""
         changes: dict[str, str | None] = {f"{name}-{use}": f"{name}-{use}" for use in ("updated", "deleted")}
         for previous in self.rounds[-1:]:
             changes |= {f"{previous}-updated": f"{name}-update", f"{previous}-deleted": None}

@@ -18,7 +18,7 @@ from functools import partial
 from pathlib import Path
 
 from altair_client import Client
-from confluent_kafka import Consumer, Producer
+from confluent_kafka import Consumer, KafkaError, Producer
 
 import large_requests
 import slow_readers
@@ -48,20 +48,40 @@ class IncidentSize:
     """The free memory in the allocator, which a small load cannot outweigh."""
 
 
-QUICK = IncidentSize(backlog_mib=60, slow_readers=20, failed_jobs=20_000, large_requests=8, request_bytes=8 * MIB, tolerated_mib=32)
+QUICK = IncidentSize(
+    backlog_mib=60,
+    slow_readers=20,
+    failed_jobs=20_000,
+    large_requests=8,
+    request_bytes=8 * MIB,
+    tolerated_mib=32,
+)
 FULL = IncidentSize(
-    backlog_mib=480, slow_readers=100, failed_jobs=1_000_000, large_requests=50, request_bytes=8 * MIB, tolerated_mib=0
+    backlog_mib=480,
+    slow_readers=100,
+    failed_jobs=1_000_000,
+    large_requests=50,
+    request_bytes=8 * MIB,
+    tolerated_mib=0,
 )
 
 
 def produce(producer: Producer, topic: str, values: Iterable[bytes], partitions: int) -> None:
     """Write the values, and require that all are acknowledged."""
-    errors: list[object] = []
+    errors: list[KafkaError] = []
+
+    def on_delivery(error: KafkaError | None, _: object) -> None:
+        if error:
+            errors.append(error)
+
     for index, value in enumerate(values):
         while len(producer) >= 50_000:
             producer.poll(0.1)
         producer.produce(
-            topic, value, partition=index % partitions, on_delivery=lambda error, _: error and errors.append(error)
+            topic,
+            value,
+            partition=index % partitions,
+            on_delivery=on_delivery,
         )
     assert producer.flush(RETRY_TIMEOUT_SECS) == 0 and not errors, f"writing to {topic} failed: {errors[:1]}"
 
@@ -73,7 +93,9 @@ class HealthyClients:
         """Create the topic `jobs` and the queue `work`, in which other jobs fail."""
         cluster.create("topics", {"name": "jobs", "partitions": 3})
         cluster.create("topics", {"name": "events", "partitions": 3})
-        cluster.create("queues", {"name": "work", "topics": ["jobs"], "from": "earliest", "backoff": "1h..2h"})
+        cluster.create(
+            "queues", {"name": "work", "topics": ["jobs"], "from": "earliest", "backoff": "1h..2h"}
+        )
         self.producer = Producer(KAFKA)
         self.consumer = Consumer(KAFKA | {"group.id": "healthy", "auto.offset.reset": "earliest"})
         self.consumer.subscribe(["events"])
@@ -81,8 +103,10 @@ class HealthyClients:
         self.rounds = 0
 
     def work(self, max_jobs: int) -> set[str]:
-        """Receive and settle jobs. Returns those that have succeeded. Every failure has its own long error."""
-        jobs = self.client.request("POST", "/queues/work/receive", {"max": max_jobs, "wait": "1s"})["messages"]
+        """Receive and settle jobs, and return those that succeeded. Each request has its own long error."""
+        jobs = self.client.request("POST", "/queues/work/receive", {"max": max_jobs, "wait": "1s"})[
+            "messages"
+        ]
         healthy = {job["value"]: job["lease"] for job in jobs if job["value"].startswith("healthy")}
         failed = [job["lease"] for job in jobs if job["value"] not in healthy]
         if jobs:
@@ -92,7 +116,7 @@ class HealthyClients:
         return {*healthy}
 
     def require_progress(self) -> float:
-        """Require that new records are acknowledged, consumed and processed, and return the seconds it took."""
+        """Require that new records are acknowledged, consumed and processed. Return the seconds it took."""
         self.rounds, started = self.rounds + 1, time.monotonic()
         values = {f"healthy-{self.rounds}-{index}" for index in range(HEALTHY_RECORDS)}
         for topic in ("events", "jobs"):
@@ -202,9 +226,14 @@ class Incidents:
         self.cluster.create("topics", {"name": topic, "partitions": 1, "config": config})
         leader = self.cluster.broker(eventually(partial(self.leaders, topic))[0])
         with ExitStack() as connections:
-            writers = LargeRequests(leader, self.size.request_bytes, connections).writers() * self.size.large_requests
+            writers = (
+                LargeRequests(leader, self.size.request_bytes, connections).writers()
+                * self.size.large_requests
+            )
             threads = ThreadPoolExecutor(len(writers))
-            writes = [threads.submit(eventually, write, retry_on=large_requests.RETRIABLE) for write in writers]
+            writes = [
+                threads.submit(eventually, write, retry_on=large_requests.RETRIABLE) for write in writers
+            ]
             while not all(write.done() for write in writes):
                 self.check_healthy_clients()
             for write in writes:
@@ -228,7 +257,9 @@ class Incidents:
             sample = self.cluster.measure(broker)
             minimum = MIN_EXPLAINED * (sample["memory_mib"] - self.size.tolerated_mib)
             sizes = {name: round(value) for name, value in sample.items() if name.endswith("_mib")}
-            require(sample["explained_mib"] >= minimum, f"the metrics of broker {broker} show too little: {sizes}")
+            require(
+                sample["explained_mib"] >= minimum, f"the metrics of broker {broker} show too little: {sizes}"
+            )
 
         for broker in BROKERS:
             eventually(partial(check, broker), timeout_secs=60)
@@ -249,7 +280,9 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("work_dir", type=Path)
     parser.add_argument("bin_dir", type=Path)
-    parser.add_argument("incidents", nargs="*", choices=names, help="all by default; `restart` follows `failed-jobs`")
+    parser.add_argument(
+        "incidents", nargs="*", choices=names, help="all by default; `restart` follows `failed-jobs`"
+    )
     parser.add_argument("--full", action="store_true")
     arguments = parser.parse_intermixed_args()
     logs = arguments.work_dir.resolve() / "logs"
@@ -271,7 +304,7 @@ def main() -> None:
                 getattr(incidents, name.replace("-", "_"))()
                 incidents.report("afterwards")
             longest = incidents.longest_round_secs
-            print(f"  {time.monotonic() - started:.0f} s; the healthy clients' longest round took {longest:.1f} s")
+            print(f"  {time.monotonic() - started:.0f} s; the longest healthy round took {longest:.1f} s")
     print("passed")
 
 

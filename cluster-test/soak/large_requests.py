@@ -25,7 +25,7 @@ GRPC_OPTIONS = [("grpc.enable_http_proxy", 0), ("grpc.use_local_subchannel_pool"
 
 
 class LargeRequests:
-    """Each writer leaves its connection open in `connections`, because an idle one must not keep its buffers."""
+    """Each writer leaves its connection open, because an idle one must not keep its buffers."""
 
     def __init__(self, broker: Broker, request_bytes: int, connections: ExitStack) -> None:
         """Prepare requests for the broker that leads the topic's only partition."""
@@ -40,13 +40,16 @@ class LargeRequests:
         self.websocket_frame = struct.pack(">BBQI", 0x81, 0xFF, len(message), 0) + message
 
     def writers(self) -> list[Callable[[], None]]:
-        """Return one function per protocol. It raises UnavailableError or one of RETRIABLE if it is rejected."""
+        """Return one function per protocol. A rejection raises UnavailableError or one of RETRIABLE."""
         return [self.kafka, self.grpc_unary, self.grpc_stream, self.http, self.websocket]
 
     def kafka(self) -> None:
         """Write with librdkafka."""
         errors: list[KafkaError | None] = []
-        settings = {"bootstrap.servers": f"127.0.0.1:{self.ports['kafka']}", "message.max.bytes": MAX_BATCH_BYTES}
+        settings = {
+            "bootstrap.servers": f"127.0.0.1:{self.ports['kafka']}",
+            "message.max.bytes": MAX_BATCH_BYTES,
+        }
         producer = Producer(settings | {"logger": logging.getLogger("kafka")})
         self.connections.callback(producer.purge)
         producer.produce(TOPIC, self.value, on_delivery=lambda error, _: errors.append(error))
@@ -82,7 +85,9 @@ class LargeRequests:
         with ExitStack() as attempt:
             connection = http.client.HTTPConnection("127.0.0.1", self.ports["http"], RETRY_TIMEOUT_SECS)
             attempt.enter_context(closing(connection))
-            connection.request("POST", "/api/v1/messages/batch", self.http_body, {"Content-Type": "application/json"})
+            connection.request(
+                "POST", "/api/v1/messages/batch", self.http_body, {"Content-Type": "application/json"}
+            )
             document = json.load(connection.getresponse())
             require(document.get("results", [{}])[0].get("offset") is not None, f"HTTP: {document}")
             self.connections.push(attempt.pop_all())

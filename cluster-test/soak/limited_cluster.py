@@ -18,7 +18,7 @@ MEMORY_LIMIT = 512 * MIB
 
 
 class LimitedCluster(Cluster):
-    """Runs in the namespaces and cgroups that `just check soak` or `memory` prepares. Caches have default sizes."""
+    """Runs in the namespaces and cgroups that `with_memory_limit` prepares. Caches have default sizes."""
 
     def __init__(self, bin_dir: Path, directory: Path, logs: Path) -> None:
         """Prepare a cluster without starting a broker."""

@@ -1,4 +1,4 @@
-"""Clients that request a backlog over every protocol, and read it far more slowly than the broker can send it.
+"""Clients that request a backlog over every protocol, and read it far more slowly than it is sent.
 
 They use plain sockets, because client libraries read ahead into buffers of their own.
 """
@@ -54,7 +54,9 @@ def grpc_calls(method: str, request: Message, streams: int) -> bytes:
     )
     message = struct.pack(">BI", 0, request.ByteSize()) + request.SerializeToString()
     settings = frame(4, 0, 0, struct.pack(">HI", 4, MAX_WINDOW)) + frame(8, 0, 0, (1 << 30).to_bytes(4))
-    calls = (frame(1, 4, stream, headers) + frame(0, 1, stream, message) for stream in range(1, 2 * streams, 2))
+    calls = (
+        frame(1, 4, stream, headers) + frame(0, 1, stream, message) for stream in range(1, 2 * streams, 2)
+    )
     return b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + settings + b"".join(calls)
 
 
