@@ -188,6 +188,10 @@ class Incidents:
 
             self.wait_beside_healthy_clients("the backlog is replayed", has_replayed)
             self.report("during the reads")
+        # Other kinds of readers would fill the budget first, and hide memory that a stream holds uncharged.
+        with SlowReaders(cluster.broker(1), led, 2 * self.size.slow_readers, ("SSE", "NDJSON")) as streams:
+            self.wait_beside_healthy_clients("the streams have records", streams.have_read(4 * MIB))
+            self.report("during the streams")
         print(f"  {readers.connections.total() - len(readers.kinds)} readers had to connect again")
         replay.close()
         cluster.delete(f"queues/{slow_readers.QUEUE}")

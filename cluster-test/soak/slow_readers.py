@@ -103,10 +103,12 @@ def requests_by_kind(led_partitions: list[int]) -> dict[str, tuple[str, bytes]]:
 class SlowReaders:
     """As a context manager, keeps `count` readers of each kind connected to one broker."""
 
-    def __init__(self, broker: Broker, led_partitions: list[int], count: int) -> None:
-        """Prepare the readers. Those that the broker disconnects connect again."""
+    def __init__(
+        self, broker: Broker, led_partitions: list[int], count: int, kinds: tuple[str, ...] = ()
+    ) -> None:
+        """Prepare the readers, by default of all kinds. Those that the broker disconnects connect again."""
         self.broker, self.requests = broker, requests_by_kind(led_partitions)
-        self.kinds = [*self.requests] * count
+        self.kinds = [*(kinds or self.requests)] * count
         self.read_bytes: Counter[str] = Counter()
         self.connections: Counter[str] = Counter()
         self.stopped = threading.Event()
@@ -126,7 +128,7 @@ class SlowReaders:
 
     def have_read(self, min_bytes: int) -> Callable[[], bool]:
         """Return the condition that the readers of every kind have received this much together."""
-        return lambda: all(self.read_bytes[kind] >= min_bytes for kind in self.requests)
+        return lambda: all(self.read_bytes[kind] >= min_bytes for kind in {*self.kinds})
 
     def connect(self, kind: str) -> socket.socket:
         """Send the requests. If the broker is down, the first read fails."""

@@ -77,13 +77,16 @@ async fn listing_reads_only_the_batches_of_its_delayed_records() {
         }
     };
     let (broker, disk) = start_with_messages(
-        |index| json!({"key": delay(index), "value": "x".repeat(VALUE_BYTES), "delay": delay(index)}),
+        |index| json!({"key": "same", "value": delay(index).repeat(VALUE_BYTES / 2), "delay": delay(index)}),
     )
     .await;
     let broker = restart(broker).await;
     let address = http(&broker);
-    // The count includes unread records, so only the last record shows that the broker has read them all.
-    wait_for(address, "schedules?limit=1", |page| page["messages"][0]["key"] == "30m").await;
+    // The count includes unread records, so only the last record of their partition shows that all have been read.
+    wait_for(address, "schedules?limit=1", |page| {
+        page["messages"][0]["value"].as_str().is_some_and(|value| value.starts_with("30m"))
+    })
+    .await;
     let (bytes, _) = measure(&disk, get(address, "/api/v1/schedules?limit=4")).await;
     assert!(
         (4 * VALUE_BYTES as u64..4 * MAX_LOOKUP_BYTES).contains(&bytes),

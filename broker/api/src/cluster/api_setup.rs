@@ -77,8 +77,7 @@ impl PeerService for PeerRpcHandler {
         let (api, handlers) = (self.0.upgrade().map(Api), self.1.clone());
         Box::pin(async move {
             let Some(api) = api else { return Err("the broker is stopping".to_owned()) };
-            let responses = api.access.connections.responses.clone();
-            Ok(responses.attach_for_peer(handlers.dispatch(api, body).await?))
+            handlers.dispatch(api, body).await
         })
     }
 }

@@ -91,13 +91,16 @@ struct ForwardedPutKey {
 
 pub(crate) fn register(handlers: &mut PeerHandlers<Arc<RecordsLayer>>) {
     handlers.add(PRODUCE, |api, request| serve_produce(api, request, None));
-    handlers.add(FETCH, |api, request| async move {
-        let request = fetch_from_proto(request).map_err(malformed_request)?;
+    handlers.add_read(FETCH, |api, request| async move {
+        let memory = api.access.connections.responses.for_peer();
+        let request = match fetch_from_proto(request) {
+            Ok(request) => request,
+            Err(error) => return (Err(malformed_request(error)), memory),
+        };
         let until = Instant::now() + request.wait;
         let context = RequestContext::internal("peer", until + PEER_RPC_TIMEOUT);
-        let memory = api.access.connections.responses.for_peer();
         let wait = FetchMemoryWait { memory: &memory, context: &context, until: context.memory_deadline() };
-        Ok(fetch_response_to_proto(api.fetch_local_leaders(&request, until, Some(wait)).await))
+        (Ok(fetch_response_to_proto(api.fetch_local_leaders(&request, until, Some(wait)).await)), memory)
     });
     handlers.add(LIST_OFFSETS, |api, request| async move {
         let request = list_offsets_from_proto(request).map_err(malformed_request)?;

@@ -26,6 +26,7 @@ use wire::error_code::ErrorCode;
 use wire::ids::BrokerId;
 use wire::pb;
 
+use crate::access::response_memory::ResponseMemory;
 use crate::routing::RoutingLayer;
 
 /// The ID of this service in the peer RPC protocol.
@@ -113,6 +114,23 @@ impl<Layer: 'static> PeerHandlers<Layer> {
     {
         let untyped = move |layer: Layer, body: Bytes| match Request::decode(body) {
             Ok(request) => handler(layer, request).map(encode).boxed(),
+            Err(error) => ready(Err(error.to_string())).boxed(),
+        };
+        self.insert((method.number, method.connection, std::any::type_name::<Request>()), Box::new(untyped));
+    }
+
+    /// Like [`PeerHandlers::add`], for a handler that has charged its records to the memory that it returns. They stay
+    /// charged until the response is sent.
+    pub(crate) fn add_read<Request: Message + Default + 'static, Response: Message + 'static, Reply>(
+        &mut self,
+        method: PeerMethod<Request, Response>,
+        handler: impl Fn(Layer, Request) -> Reply + Send + Sync + 'static,
+    ) where
+        Reply: Future<Output = (Result<Response, PeerHandlerError>, ResponseMemory)> + Send + 'static,
+    {
+        let attach = |(response, memory): (_, ResponseMemory)| Ok(memory.attach(encode(response)?));
+        let untyped = move |layer: Layer, body: Bytes| match Request::decode(body) {
+            Ok(request) => handler(layer, request).map(attach).boxed(),
             Err(error) => ready(Err(error.to_string())).boxed(),
         };
         self.insert((method.number, method.connection, std::any::type_name::<Request>()), Box::new(untyped));

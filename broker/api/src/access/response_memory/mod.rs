@@ -70,11 +70,6 @@ impl ResponseLimiter {
         memory
     }
 
-    /// Charges a response to another broker until it is sent.
-    pub(crate) fn attach_for_peer(self: &Arc<Self>, message: Bytes) -> Bytes {
-        if message.len() > SMALL_RESPONSE_BYTES { self.for_peer().attach(message) } else { message }
-    }
-
     /// Returns an empty reservation for [`ResponseLimiter::limit_read`].
     pub(crate) fn read_reservation(&self) -> MemoryReservation {
         self.budget.reservation(MemoryUse::Responses)
@@ -128,6 +123,14 @@ impl ResponseMemory {
             self.connection.record_read();
         }
         self.charge_partial_message(bytes).inspect(ResponseReservation::mark_ready)
+    }
+
+    /// Like [`ResponseMemory::charge_message`], for decoded records that are sent one after another. They keep the
+    /// batches that were read for them alive.
+    #[must_use]
+    pub fn charge_decoded_records(&self, bytes: usize) -> Option<ResponseReservation> {
+        let batch_bytes = locked(&self.pending).reservation.as_ref().map_or(0, ResponseReservation::bytes);
+        self.charge_message(bytes.max(batch_bytes))
     }
 
     /// Like [`ResponseMemory::charge_message`], for the first part of a message that needs further reads.

@@ -14,7 +14,8 @@ use std::time::Duration;
 
 use api::{
     Api, DescribeTopicResult, FetchRequest, FetchResult, Isolation, PartitionFetchRequest,
-    PartitionFetchResult, RequestContext, ResponseMemory, TopicDescription, TopicWatcher,
+    PartitionFetchResult, RequestContext, ResponseMemory, ResponseReservation, TopicDescription,
+    TopicWatcher,
 };
 use engine::queue::Filter;
 use futures::future::BoxFuture;
@@ -158,6 +159,12 @@ impl MultiPartitionReader {
     /// The memory to which the records of the latest event are charged.
     pub(crate) fn response_memory(&self) -> Option<&ResponseMemory> {
         self.context.response_memory.as_ref()
+    }
+
+    /// Charges the records of the latest event until the result is dropped.
+    pub(crate) fn charge_records(&self, records: &[RecordWithTopicPartition]) -> Option<ResponseReservation> {
+        let bytes = records.iter().map(RecordWithTopicPartition::estimated_size).sum();
+        self.response_memory()?.charge_decoded_records(bytes)
     }
 
     /// Stops reading a partition.

@@ -148,6 +148,7 @@ pub(crate) struct ReadSession {
     pub(crate) reader: MultiPartitionReader,
     /// Records that were fetched but not returned yet.
     records: VecDeque<RecordWithTopicPartition>,
+    records_memory: Option<api::ResponseReservation>,
     /// The position after the last record that was returned or filtered out.
     pub(crate) cursor_tracker: CursorTracker,
     pub(crate) filter: RecordFilter,
@@ -168,9 +169,13 @@ impl ReadSession {
     /// Like [`MultiPartitionReader::next`], but returns the records in chunks of about `CHUNK_BYTES`.
     pub(crate) async fn next(&mut self, deadline: Instant) -> Result<ReadEvent, ApiError> {
         if self.records.is_empty() {
+            (self.records, self.records_memory) = (VecDeque::new(), None);
             self.skip_filtered();
             match self.reader.next(deadline).await? {
-                ReadEvent::Records(records) => self.records = records.into(),
+                ReadEvent::Records(records) => {
+                    self.records_memory = self.reader.charge_records(&records);
+                    self.records = records.into();
+                }
                 other => return Ok(other),
             }
         }
@@ -294,7 +299,16 @@ impl ReadOptions {
             (CursorTracker::new(reader.cursor()), RecordFilter::from_query(query)?);
         let (records, limit) = (VecDeque::new(), query.count("limit"));
         let (decoder, wait) = (self.decoder.clone(), self.wait.min(WAIT_MAX));
-        Ok(ReadSession { reader, records, cursor_tracker, filter, decoder, limit, wait })
+        Ok(ReadSession {
+            reader,
+            records,
+            records_memory: None,
+            cursor_tracker,
+            filter,
+            decoder,
+            limit,
+            wait,
+        })
     }
 
     /// Returns the cluster time, as Unix time in milliseconds.

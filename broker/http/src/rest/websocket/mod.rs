@@ -403,8 +403,7 @@ impl WebSocketSession {
     ) -> Result<(), SocketError> {
         match event {
             Ok(ReadEvent::Records(records)) => {
-                let bytes = records.iter().map(RecordWithTopicPartition::estimated_size).sum();
-                let _memory = self.reader.response_memory().and_then(|memory| memory.charge_message(bytes));
+                let _memory = self.reader.charge_records(&records);
                 let mut records = VecDeque::from(records);
                 while !records.is_empty() {
                     let chunk = self.decoder.decode_chunk(&mut records, DECODE_CHUNK_RECORDS).await;
