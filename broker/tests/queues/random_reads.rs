@@ -22,7 +22,6 @@ async fn start_with_messages(message: impl Fn(usize) -> Value) -> (TestBroker, A
     let disk = Arc::new(FaultyDisk::without_crashes());
     let broker = Box::pin(start_on(durable_config(), disk.clone())).await.unwrap();
     broker.topic("t", 1).await;
-    run_ok(&broker, "queue create q --topic t --backoff 20m..1h").await;
     for batch in 0..BATCHES {
         let messages: Vec<_> =
             (0..BATCH_RECORDS).map(|index| message(batch * BATCH_RECORDS + index)).collect();
@@ -42,6 +41,7 @@ async fn measure(disk: &FaultyDisk, work: impl Future) -> (u64, u64) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn retry_reads_only_its_batch_and_neighbours_share_a_read() {
     let (broker, disk) = start_with_messages(|_| json!({"value": "x".repeat(VALUE_BYTES)})).await;
+    run_ok(&broker, "queue create q --topic t --backoff 20m..1h").await;
     let jobs = receive(http(&broker), "q", BATCHES * BATCH_RECORDS).await;
     post(http(&broker), "queues/q/settle", json!({"failed": column(&jobs, "lease")})).await;
     let broker = restart(broker).await;

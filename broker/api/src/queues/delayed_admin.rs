@@ -115,7 +115,9 @@ impl QueueLayer {
             };
             loop {
                 let page = self.next_delayed(&image, &queue, last, scan_limit, deadline).await;
-                let mut matching = self.read_matching(&image, &page, &is_included, deadline).await?;
+                // Once the result is full, the page only shows whether more records follow.
+                let unread = if found.records.len() == limit { &[] } else { page.as_slice() };
+                let mut matching = self.read_matching(&image, unread, &is_included, deadline).await?;
                 for (due_ms, partition, offset) in &page {
                     if found.records.len() == limit || bytes >= MAX_RESPONSE_BYTES {
                         found.next = format_cursor(last);
