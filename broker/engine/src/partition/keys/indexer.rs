@@ -106,6 +106,8 @@ async fn open_and_follow(shared: &PartitionManagerContext) -> Result<(), String>
     loop {
         let index = index_files::open(shared, verification.is_some()).await.map_err(describe)?;
         if let Some(response) = verification {
+            // The repair is complete only when the stored manifest omits the lost runs.
+            index_files::checkpoint(shared, &index).await.map_err(describe)?;
             _ = response.send(index.has_lost_runs());
         }
         verification = tokio::select! {
