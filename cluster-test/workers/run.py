@@ -1,6 +1,7 @@
 """Runs the conformance suite for queue workers and producers. See README.md."""
 
 import argparse
+import os
 import signal
 import sys
 import tempfile
@@ -44,7 +45,6 @@ BACKGROUND_SCENARIOS = [
     isolation_scenarios.suspect_beside_overdue_job,
     isolation_scenarios.killed_deployments,
     isolation_scenarios.slow_restart,
-    scenarios.blocking_key,
     job_scenarios.overdue_redelivery,
     job_scenarios.overdue_keyed_redelivery,
 ]
@@ -76,6 +76,8 @@ SCENARIOS = [
     producer_load_scenarios.sequential_calls,
 ]
 RESTART_SCENARIOS = [isolation_scenarios.restarted_single_broker, isolation_scenarios.redelivered_keyed_job]
+# These fill the memory for queues, which is a share of the broker's memory.
+LOW_MEMORY_SCENARIOS = [scenarios.blocking_key]
 # Each runs with its binary, on a cluster that the old broker has created.
 UPGRADE_SCENARIOS = {
     isolation_scenarios.old_broker: OLD_BROKER,
@@ -100,6 +102,7 @@ def parse_arguments() -> argparse.Namespace:
         *EXAMPLES,
         *SCENARIOS,
         *RESTART_SCENARIOS,
+        *LOW_MEMORY_SCENARIOS,
         *UPGRADE_SCENARIOS,
         *FAILOVER_SCENARIOS,
         scenarios.revoked_credentials,
@@ -119,6 +122,18 @@ def parse_arguments() -> argparse.Namespace:
     if arguments.jobs < MIN_JOBS:
         parser.error(f"--jobs must be at least {MIN_JOBS}")
     return arguments
+
+
+class LowMemoryCluster(Cluster):
+    """A cluster whose brokers find a memory limit of 512 MiB, which is not enforced."""
+
+    def command(self, broker: Broker) -> list[str]:
+        """Run the broker in a mount namespace with its own cgroup files."""
+        script = (
+            f'mount -t tmpfs limit /sys/fs/cgroup; echo {512 << 20} >/sys/fs/cgroup/memory.max; exec "$@"'
+        )
+        as_root = [] if os.geteuid() == 0 else ["--map-root-user"]
+        return ["unshare", "--mount", *as_root, "sh", "-ec", script, "sh", *super().command(broker)]
 
 
 def secured_cluster() -> Cluster:
@@ -174,6 +189,10 @@ def run_suite(arguments: argparse.Namespace, installation: Installation) -> None
             future.result()
         for scenario in RESTART_SCENARIOS:
             if scenario.__name__ in arguments.only:
+                run_scenario(scenario, cluster)
+    for scenario in LOW_MEMORY_SCENARIOS:
+        if scenario.__name__ in arguments.only:
+            with LowMemoryCluster(1) as cluster:
                 run_scenario(scenario, cluster)
     for scenario, binary in UPGRADE_SCENARIOS.items():
         if scenario.__name__ in arguments.only and not OLD_BROKER.exists():
