@@ -47,7 +47,7 @@ const ALLOWED_CRATE_DEPS: &[(&str, &str, &[&str])] = &[
     ("remote-log", "storage/remote-log", &["disk", "encryption", "object-storage", "partition-log", "wire"]),
     ("text-encoding", "common/text-encoding", &[]),
     ("diagnostics", "common/diagnostics", &[]),
-    ("key-index", "storage/key-index", &["disk"]),
+    ("key-index", "storage/key-index", &["mutant", "disk"]),
     ("schema-formats", "common/schema-formats", &[]),
     ("outbound-http", "common/outbound-http", &[]),
     ("object-storage", "storage/object-storage", &["outbound-http", "wire"]),

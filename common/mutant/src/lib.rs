@@ -188,6 +188,10 @@ mutants! {
         "a leader serves key lookups without confirming its leadership with a quorum";
     UnindexedIgnored = "unindexed-ignored", violates "key lookup: stale read":
         "a key lookup ignores the records that have not been indexed yet";
+    IndexChangesNotSaved = "index-changes-not-saved", violates "key lookup: stale read after a crash":
+        "a checkpoint of the key index advances a table's offset, but keeps its changes only in memory";
+    OldestRunFirst = "oldest-run-first", violates "key lookup: stale read after a crash":
+        "a key that the key index has not cached is looked up in its oldest run first";
     AbortedLookedUp = "aborted-looked-up", violates "key lookup: an uncommitted record is visible":
         "a key lookup returns records of aborted transactions";
     ConditionNotRechecked = "condition-not-rechecked", violates "key lookup: lost update":

@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use aws_lc_rs::hmac;
 use disk::locked;
+use mutant::Mutant;
 
 use crate::block::{BLOCK_LEN, DELETED, RunId};
 use crate::error::KeyIndexError;
@@ -207,7 +208,8 @@ impl KeyIndex {
             if let Some(offset) = open.get_from_memory(table, hash) {
                 return Ok(live_offset(table, offset));
             }
-            let candidates = table.runs.iter().rev();
+            let oldest = table.runs.first().filter(|_| mutant::is_active(Mutant::OldestRunFirst));
+            let candidates = oldest.into_iter().chain(table.runs.iter().rev());
             let found = candidates
                 .filter(|stored| stored.filter.as_ref().is_none_or(|filter| filter.may_contain(hash)))
                 .find_map(|stored| stored.run.get(&open.store, hash).transpose());

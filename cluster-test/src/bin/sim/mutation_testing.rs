@@ -66,6 +66,9 @@ fn required_faults(mutant: Mutant) -> Vec<FaultKind> {
         | Mutant::ConditionNotRechecked
         | Mutant::KeyInFlightIgnored
         | Mutant::AppendAtUnconditional => vec![FaultKind::Compact],
+        Mutant::IndexChangesNotSaved | Mutant::OldestRunFirst => {
+            vec![FaultKind::Compact, FaultKind::Kill, FaultKind::PowerAll]
+        }
         Mutant::UnconfirmedLookup => {
             vec![FaultKind::Compact, FaultKind::Isolate, FaultKind::Split, FaultKind::AtVote]
         }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use disk::locked;
+use mutant::Mutant;
 
 use super::{INSERTIONS_PER_LOCK, KeyIndex, OpenIndex};
 use crate::block::{DELETED, Entry};
@@ -110,8 +111,9 @@ impl KeyIndex {
         writer: &mut RunWriter,
     ) -> Result<Option<FilteredRun>, KeyIndexError> {
         let table = open.confirmed_table(id)?;
+        let is_omitted = mutant::is_active(Mutant::IndexChangesNotSaved) && !table.runs.is_empty();
         for (&hash, &offset) in &table.buffer {
-            if offset != DELETED || !table.runs.is_empty() {
+            if !is_omitted && (offset != DELETED || !table.runs.is_empty()) {
                 writer.push(&open.store, Entry { hash, offset })?;
             }
         }
