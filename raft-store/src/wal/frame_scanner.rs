@@ -10,10 +10,12 @@ use super::file_format::{BLOCK_SIZE, FRAME_HEADER_LEN, FrameHeader, FrameKind, W
 /// Number of bytes read at a time.
 const READ_CHUNK_BYTES: usize = 4 << 20;
 
-/// A buffered reader for the frames of a WAL file. It holds the prefix of the file that has been read so far.
+/// A buffered reader for the frames of a WAL file. It holds what it has read, until that is discarded.
 pub(crate) struct FileScanner {
     file: Arc<dyn DiskFile>,
     bytes: Vec<u8>,
+    /// The file position of `bytes[0]`.
+    start: usize,
     filled: usize,
     length: usize,
 }
@@ -38,7 +40,7 @@ impl FileScanner {
         if bytes.len() < length.min(READ_CHUNK_BYTES) {
             bytes.resize(length.min(READ_CHUNK_BYTES), 0);
         }
-        Ok(Self { file, bytes, filled: 0, length })
+        Ok(Self { file, bytes, start: 0, filled: 0, length })
     }
 
     /// Treats the file as ending after at most `length` bytes.
@@ -54,15 +56,24 @@ impl FileScanner {
         self.length
     }
 
+    /// Frees the buffer's space before `position`. Those bytes cannot be read again.
+    pub(crate) fn discard_before(&mut self, position: usize) {
+        let start = position.clamp(self.start, self.filled);
+        self.bytes.copy_within(start - self.start..self.filled - self.start, 0);
+        self.start = start;
+    }
+
     /// Returns up to `len` bytes starting at `position`, or fewer at the end of the file.
     pub(crate) fn read_bytes(&mut self, position: usize, len: usize) -> Result<&[u8], DiskError> {
+        assert!(position >= self.start, "must not read discarded bytes");
         let end = position.saturating_add(len).min(self.length);
         while self.filled < end {
             let next = (self.filled + READ_CHUNK_BYTES).min(self.length);
-            if self.bytes.len() < next {
-                self.bytes.resize(next, 0);
+            let space = self.filled - self.start..next - self.start;
+            if self.bytes.len() < space.end {
+                self.bytes.resize(space.end, 0);
             }
-            let read = self.file.read_at(&mut self.bytes[self.filled..next], self.filled as u64)?;
+            let read = self.file.read_at(&mut self.bytes[space], self.filled as u64)?;
             if read < next - self.filled {
                 self.length = self.filled + read;
             }
@@ -73,7 +84,7 @@ impl FileScanner {
         }
         assert!(self.filled <= self.length, "must not read past the end of the file");
         let end = end.min(self.filled);
-        Ok(self.bytes.get(position..end).unwrap_or(&[]))
+        Ok(self.bytes.get(position - self.start..end - self.start).unwrap_or(&[]))
     }
 
     /// Decodes and validates the frame at `position`.
