@@ -36,7 +36,7 @@ pub(super) enum ReadSpeed {
     Slow,
 }
 
-/// The speed of a waiting read, its ticket, and an ID, because the concurrent reads of a stream share a ticket.
+/// The speed of a waiting read, its ticket, and an ID, because the concurrent reads of a connection share a ticket.
 type WaiterKey = (ReadSpeed, u64, u64);
 
 /// A read whose records did not fit. It keeps its position in the queue when it is repeated.
@@ -101,6 +101,8 @@ pub(super) struct ReaderHistory {
     /// filled the socket's buffers.
     pub(super) is_established: bool,
     slow_until: Option<Instant>,
+    /// The place in the queue, from a rejected read until the connection gets memory. It outlasts a call that times out.
+    ticket: Option<u64>,
 }
 
 impl ReaderConnection {
@@ -199,7 +201,8 @@ impl ResponseLimiter {
         let has_capacity = (self.free_bytes_in(&state) > 0 && state.waiters.is_empty())
             || state.preemptible_bytes < self.max_preemptible_bytes(state.speed(connection));
         if !has_capacity {
-            return Err(RejectedRead { ticket: state.next_id(), bytes, since: Instant::now() });
+            let ticket = *locked(&connection.history).ticket.get_or_insert_with(|| state.next_id());
+            return Err(RejectedRead { ticket, bytes, since: Instant::now() });
         }
         Ok(self.reserve_in(&mut state, connection, bytes))
     }
@@ -215,6 +218,7 @@ impl ResponseLimiter {
         connection: &Arc<ReaderConnection>,
         bytes: usize,
     ) -> ResponseReservation {
+        locked(&connection.history).ticket = None;
         let (id, is_preemptible) = (state.next_id(), self.free_bytes_in(state) == 0);
         let response = UnsentResponse {
             since: Instant::now(),
@@ -339,6 +343,13 @@ impl ResponseReservation {
     pub(super) fn mark_ready(&self) {
         if let Some(response) = locked(&self.limiter.state).unsent.get_mut(&self.id) {
             (response.since, response.is_ready) = (Instant::now(), true);
+        }
+    }
+
+    /// Stops that time, because the response waits for the broker again.
+    pub(super) fn mark_in_preparation(&self) {
+        if let Some(response) = locked(&self.limiter.state).unsent.get_mut(&self.id) {
+            response.is_ready = false;
         }
     }
 }

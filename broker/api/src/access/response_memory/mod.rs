@@ -196,6 +196,12 @@ impl ResponseMemory {
         true
     }
 
+    /// Takes over the records that another request of the connection has read, in place of the previous ones.
+    pub(crate) fn adopt(&self, reservation: Option<ResponseReservation>) {
+        reservation.iter().for_each(ResponseReservation::mark_in_preparation);
+        locked(&self.pending).reservation = reservation;
+    }
+
     /// Releases the records of the request's previous read.
     pub(crate) fn release(&self) {
         let mut pending = locked(&self.pending);

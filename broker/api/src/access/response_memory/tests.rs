@@ -104,6 +104,29 @@ async fn slow_readers_are_served_in_order_even_if_their_requests_time_out() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn call_that_replaces_a_timed_out_one_keeps_its_place_for_one_response() {
+    let limiter = limiter();
+    let mut stalled = stall_readers(&limiter);
+    tokio::time::advance(Duration::from_secs(5)).await;
+    stalled.truncate(32);
+    let [caller, stream] = [(); 2].map(|()| Reader::new(&limiter, "slow"));
+    let call = async || {
+        let memory = caller.memory.for_next_request();
+        let context = RequestContext { response_memory: Some(memory.clone()), ..caller.context.clone() };
+        Reader { memory, context, closed: caller.closed.clone() }.read(MIB).await
+    };
+    assert!(call().now_or_never().is_none());
+    let (mut later, mut repeated) = (stream.read(MIB).boxed_local(), call().boxed_local());
+    assert!((&mut later).now_or_never().is_none() && (&mut repeated).now_or_never().is_none());
+    drop(stalled.pop());
+    let response = repeated.now_or_never().unwrap();
+    let mut next = call().boxed_local();
+    assert!((&mut next).now_or_never().is_none());
+    drop(response);
+    assert!((&mut next).now_or_never().is_none() && later.now_or_never().is_some());
+}
+
+#[tokio::test(start_paused = true)]
 async fn reader_that_never_reads_is_closed_for_a_slow_one_after_a_minute() {
     let limiter = limiter();
     let stalled = stall_readers(&limiter);
