@@ -129,6 +129,9 @@ const NON_REQUEST_METHODS: &[&str] = &[
     "last_schema_id",
 ];
 
+/// Public methods that pass the caller's context on to a request method, which admits the operation.
+const DELEGATING_METHODS: &[&str] = &["fetch_in_background"];
+
 #[test]
 fn every_request_method_takes_context_and_has_unique_operation() {
     let table = parse_operations(&read_file("broker/api/src/access/operation_permissions.rs"));
@@ -185,6 +188,10 @@ fn check_method(method: &ApiMethod) -> Option<&'static str> {
     }
     if NON_REQUEST_METHODS.contains(&method.name.as_str()) {
         return None;
+    }
+    if DELEGATING_METHODS.contains(&method.name.as_str()) {
+        return (!method.signature.contains("context: RequestContext"))
+            .then_some("must take a request context");
     }
     if !method.signature.contains("(&self, context: &RequestContext") {
         return Some("must take a request context as its first parameter");

@@ -4,6 +4,7 @@ mod append;
 mod atomic_batches;
 mod audit_spool;
 pub(crate) mod audit_writer;
+mod background_fetch;
 pub(crate) mod batch_preparation;
 mod coalesce;
 pub(crate) mod coalesce_queue;

@@ -364,12 +364,8 @@ impl MultiPartitionReader {
         let context = self.context.with_deadline(Instant::now() + wait + REQUEST_TIMEOUT);
         let max_bytes =
             self.response_memory().map_or(usize::MAX, ResponseMemory::allowance).min(MAX_FETCH_BYTES);
-        let (api, request) = (self.api.clone(), fetch_request(&tps, max_bytes, wait, self.filter.clone()));
-        let future = async move {
-            let response = api.records.fetch(&context, request).await;
-            (tps, response)
-        };
-        future.boxed()
+        let request = fetch_request(&tps, max_bytes, wait, self.filter.clone());
+        self.api.records.fetch_in_background(context, request).map(|response| (tps, response)).boxed()
     }
 
     /// Decodes a fetch response and advances the partitions. Returns the records and any failure.
