@@ -142,6 +142,30 @@ async fn memory_of_a_topic_is_reported_and_freed_with_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn allocator_overhead_is_reported_and_excludes_cached_records() {
+    let dir = tempfile::tempdir().unwrap();
+    let (broker, [_, http, _]) = start_with_128_descriptors(dir.path()).await;
+    assert_eq!(rest::send(http, "POST /api/v1/topics", json!({ "name": "t", "partitions": 8 })).await.0, 201);
+    for partition in (0..8).cycle().take(16) {
+        let record = json!({ "topic": "t", "partition": partition, "value": "x".repeat(900_000) });
+        assert!(rest::send(http, "POST /api/v1/messages", record).await.0 < 300);
+    }
+    let measure = async || {
+        let metrics = rest::call(http, "GET /metrics", "", "").await.2;
+        let status = std::fs::read_to_string(format!("/proc/{}/status", broker.0.id())).unwrap();
+        let number_after = |text: &str, prefix: &str| -> u64 {
+            text.split_once(prefix).unwrap().1.split_whitespace().next().unwrap().parse().unwrap()
+        };
+        let component = |name| number_after(&metrics, &format!("component=\"{name}\"}}"));
+        [component("allocator_overhead"), component("tail_cache"), number_after(&status, "RssAnon:") << 10]
+    };
+    poll_until(measure, |[overhead, cached, anonymous]| {
+        *overhead > 0 && *cached > 4 << 20 && overhead + cached <= *anonymous
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn smallest_wal_limit_works_with_the_default_file_size() {
     let mut config = support::config();
     let storage = &mut config.storage;

@@ -84,12 +84,12 @@ pub use cluster::scrub::{BrokerScrubStatus, ScrubReport};
 pub use cluster::upgrade::{BrokerVersion, FeatureLevelChange, UpgradePhase, UpgradeStatus};
 pub use cluster::{
     Api, ApiState, BrokerDebugInfo, BrokerSetting, ClusterStatus, ComponentHealth, DescribePartitionsRequest,
-    DiagnosisWithFacts, HealthChange, HealthCondition, HealthLevel, HealthReport, JobAction, JobDescription,
-    JobEstimate, JobState, LastHourTimeSeries, PartitionLeader, PartitionRecoveryOutcome,
-    ProcessSettingsAndLog, RaftTermAndIndexes, ReassignmentStep, RecentThroughput, RecoverClusterRequest,
-    RecoverPartitionRequest, ReplicaDescription, ReplicaRole, StartJobRequest, StartedJob, TimeSeries,
-    TimeSeriesScope, TimelineEvent, TopicTraffic, TrafficSample, TransferLeaderRequest,
-    check_certificate_expiry, leader_to_proto, replica_to_proto, transfer_request_from_proto,
+    DiagnosisWithFacts, HealthChange, HealthCondition, HealthLevel, HealthReport, HostProcessInfo, JobAction,
+    JobDescription, JobEstimate, JobState, LastHourTimeSeries, PartitionLeader, PartitionRecoveryOutcome,
+    RaftTermAndIndexes, ReassignmentStep, RecentThroughput, RecoverClusterRequest, RecoverPartitionRequest,
+    ReplicaDescription, ReplicaRole, StartJobRequest, StartedJob, TimeSeries, TimeSeriesScope, TimelineEvent,
+    TopicTraffic, TrafficSample, TransferLeaderRequest, check_certificate_expiry, leader_to_proto,
+    replica_to_proto, transfer_request_from_proto,
 };
 pub use cluster::{
     BrokerEncryption, DiskEncryption, EncryptionKeyState, KEY_ROTATION_TIMEOUT, broker_encryption_to_proto,

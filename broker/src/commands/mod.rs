@@ -1,5 +1,6 @@
 //! The subcommands of the `altair` binary, with one module per subcommand.
 
+mod allocator;
 mod certs;
 mod check_config;
 mod config_args;
@@ -7,6 +8,7 @@ mod doctor;
 mod encryption_tools;
 mod error_report;
 mod health_probe;
+mod reexec;
 mod serve;
 
 use std::ffi::OsString;

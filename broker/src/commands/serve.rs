@@ -1,13 +1,11 @@
 //! `altair serve`: sets up the process and runs one broker until it is stopped.
 
-use std::io;
-use std::os::unix::process::CommandExt as _;
-use std::process::{Command, ExitCode};
+use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use api::{BrokerSetting, ProcessSettingsAndLog};
+use api::{BrokerSetting, HostProcessInfo};
 use broker::config::{BrokerConfig, LoadedConfig, SettingWithOrigin, StorageMode};
 use broker::logging;
 use broker::node::Node;
@@ -15,15 +13,17 @@ use clap::Args;
 use disk::Disk;
 use disk::faulty::FaultyDisk;
 use engine::runtime::{
-    BrokerEventReporter, Clock, DiskScheduler, Env, FatalShutdown, MemoryBudget, Random, TaskInterval,
-    TaskScope, TcpNet, WalDriver, WorkerStandbys, disk_io, memory_limit,
+    BrokerEventReporter, Clock, DiskScheduler, Env, FatalShutdown, MemoryBudget, Random, TaskScope, TcpNet,
+    WalDriver, WorkerStandbys, disk_io, memory_limit,
 };
 use rustix::process::{Resource, Rlimit, getrlimit, set_parent_process_death_signal, setrlimit};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::timeout;
 
+use super::allocator;
 use super::config_args::ConfigArgs;
 use super::error_report::print_error;
+use super::reexec::reexec;
 
 /// Timeout for a graceful shutdown. It is shorter than the 30 s grace period that containers get.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(20);
@@ -39,15 +39,6 @@ const BLOCKING_THREAD_KEEP_ALIVE: Duration = Duration::from_secs(5);
 const LOW_MEMORY_THREAD_KEEP_ALIVE: Duration = Duration::from_millis(20);
 /// Target for the open file limit. Each connection needs one file descriptor, and each open segment two.
 const TARGET_FILE_LIMIT: u64 = 1 << 20;
-
-/// Environment variable and value that set how long the allocator keeps freed memory before returning it to
-/// the OS, in milliseconds. With the default of one second, a loaded broker keeps releasing and reacquiring
-/// the same memory, which costs an eighth of its throughput.
-const PURGE_DELAY_ENV: (&str, &str) = ("MIMALLOC_PURGE_DELAY", "10000");
-const MEMORY_RELEASE_INTERVAL: Duration = Duration::from_secs(20);
-/// Below this memory limit, the allocator returns freed memory at once, although that costs CPU time. With a delay,
-/// it builds mostly empty pages from memory that is still resident, and the process slowly grows far beyond its data.
-const LOW_MEMORY_BYTES: u64 = 1 << 30;
 
 /// Environment variable that makes the broker exit when its parent process does. Set by local supervisors
 /// (`altair dev`, `altair demo` and tests).
@@ -72,15 +63,16 @@ pub(crate) fn run(args: &ServeArgs) -> anyhow::Result<ExitCode> {
             .context("setting the parent death signal")?;
     }
     logging::init(config.telemetry.log_format, &config.telemetry.log_level)?;
-    disable_huge_pages();
-    set_allocator_purge_delay();
+    allocator::disable_huge_pages();
+    allocator::set_purge_delay();
     loaded.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
     if config.storage.mode == StorageMode::Memory {
         tracing::warn!("storage.mode is memory: all data will be lost when this process exits");
     }
     raise_file_limit();
     let threads = usize::try_from(config.node.worker_threads).context("node.worker_threads")?;
-    let keep_alive = if has_low_memory() { LOW_MEMORY_THREAD_KEEP_ALIVE } else { BLOCKING_THREAD_KEEP_ALIVE };
+    let keep_alive =
+        if allocator::has_low_memory() { LOW_MEMORY_THREAD_KEEP_ALIVE } else { BLOCKING_THREAD_KEEP_ALIVE };
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(threads)
         .max_blocking_threads(
@@ -129,7 +121,7 @@ async fn run_broker(loaded: LoadedConfig) -> anyhow::Result<()> {
         remote_store: None,
         remote_tuning: Default::default(),
     };
-    release_free_memory_periodically(&env);
+    allocator::release_free_memory_periodically(&env);
     let node = start_node(config, env, &mut signals).await?;
     node.api().set_process_info(process_info);
     tokio::select! {
@@ -185,16 +177,17 @@ fn exit_immediately() -> ! {
     std::process::exit(0);
 }
 
-/// Collects the effective settings and the source of recent logs for diagnostics. Secrets are redacted.
-fn process_info(loaded: &LoadedConfig) -> ProcessSettingsAndLog {
+/// Collects what diagnostics need from the process. Secrets are redacted.
+fn process_info(loaded: &LoadedConfig) -> HostProcessInfo {
     let setting = |SettingWithOrigin { path, value, origin }: &SettingWithOrigin| BrokerSetting {
         key: (*path).to_owned(),
         value: value.clone(),
         origin: origin.to_string(),
     };
-    ProcessSettingsAndLog {
+    HostProcessInfo {
         settings: loaded.settings.iter().map(setting).collect(),
         log: Some(Arc::new(logging::recent_events)),
+        allocator_overhead_bytes: Some(allocator::overhead_bytes),
     }
 }
 
@@ -212,16 +205,6 @@ async fn wait_for_stop_signal(node: &Node, signals: &mut StopSignals, delay: Dur
         let _ = timeout(delay, signals.next()).await;
     }
     signal_name
-}
-
-/// Replaces this process with a new instance of the same binary, keeping the PID. The old instance ends as in
-/// a crash and releases its lock and ports, and a supervisor does not notice. Returns only if `exec` fails.
-fn reexec(extra_env: Option<(&str, &str)>) -> io::Error {
-    logging::flush();
-    match std::env::current_exe() {
-        Ok(binary) => Command::new(binary).args(std::env::args_os().skip(1)).envs(extra_env).exec(),
-        Err(error) => error,
-    }
 }
 
 /// Listens for SIGTERM and SIGINT.
@@ -243,47 +226,6 @@ impl StopSignals {
             _ = self.terminate.recv() => "SIGTERM",
             _ = self.interrupt.recv() => "SIGINT",
         }
-    }
-}
-
-/// The allocator returns memory to the system only when it frees further blocks, so a broker would keep its peak for as
-/// long as it is idle.
-fn release_free_memory_periodically(env: &Env) {
-    env.tasks.every(
-        "releasing free memory",
-        TaskInterval::new(MEMORY_RELEASE_INTERVAL),
-        env.io.clone(),
-        |io| {
-            Box::pin(async {
-                io.run(|| mimalloc::collect(true)).await;
-                Ok(())
-            })
-        },
-    );
-}
-
-fn has_low_memory() -> bool {
-    memory_limit().bytes < LOW_MEMORY_BYTES
-}
-
-/// Sets the allocator's purge delay, unless the user has set one. The allocator reads its settings from the
-/// environment before `main`, so the process has to re-execute itself.
-fn set_allocator_purge_delay() {
-    let (name, delay) = PURGE_DELAY_ENV;
-    if std::env::var_os(name).is_none() {
-        let delay = if has_low_memory() { "0" } else { delay };
-        let error = reexec(Some((name, delay)));
-        tracing::debug!(%error, "failed to set the allocator's purge delay; using its default");
-    }
-}
-
-/// Disables transparent huge pages, which double an idle broker's memory use because a few live bytes can pin
-/// 2 MiB. Record I/O goes through the page cache, which does not benefit from them. Memory allocated before
-/// this call keeps its huge pages, so call this before [`set_allocator_purge_delay`], whose re-executed
-/// process inherits the setting.
-fn disable_huge_pages() {
-    if let Err(error) = rustix::thread::disable_transparent_huge_pages(true) {
-        tracing::debug!(%error, "failed to disable transparent huge pages");
     }
 }
 

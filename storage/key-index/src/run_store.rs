@@ -19,7 +19,9 @@ const MIN_CACHE_BYTES: u64 = 256;
 /// sled evicts from each of its 256 shards only after 64 accesses, whatever its cache size. A page has about eight
 /// blocks.
 const MAX_UNEVICTED_BYTES: u64 = 256 * 64 * 8 * BLOCK_LEN as u64;
-/// sled's page table, and the write buffers that it frees late. They stay below the size of its files.
+/// The histograms and the roots of the page table, which sled allocates when it opens.
+const FIXED_TABLE_BYTES: u64 = 26 << 20;
+/// The rest of sled's page table, and the write buffers that it frees late. They stay below the size of its files.
 const MAX_OVERHEAD_BYTES: u64 = 16 << 20;
 /// A block's share of the bookkeeping that sled keeps for every page, cached or not.
 const BOOKKEEPING_BYTES_PER_BLOCK: u64 = 32;
@@ -142,7 +144,8 @@ impl RunStore {
     /// Estimates the memory of a database with this many blocks and bytes of files, because sled does not report it.
     pub(crate) fn memory_bytes(&self, blocks: u64, file_bytes: u64) -> u64 {
         let cached = (blocks * BLOCK_LEN as u64).min(self.cache_bytes + MAX_UNEVICTED_BYTES);
-        file_bytes.min(MAX_OVERHEAD_BYTES) + cached + blocks * BOOKKEEPING_BYTES_PER_BLOCK
+        let fixed = if self.has_database() { FIXED_TABLE_BYTES } else { 0 };
+        fixed + file_bytes.min(MAX_OVERHEAD_BYTES) + cached + blocks * BOOKKEEPING_BYTES_PER_BLOCK
     }
 
     fn open_file(&self, run: &Run, options: OpenOptions) -> Result<Arc<dyn DiskFile>, DiskError> {

@@ -8,7 +8,7 @@ use wire::ids::BrokerId;
 
 use crate::access::auth::authorize::CLUSTER_RESOURCE;
 use crate::routing::describe_brokers::unknown_broker;
-use crate::{Api, BrokerSetting, Operation, ProcessSettingsAndLog, RequestContext};
+use crate::{Api, BrokerSetting, HostProcessInfo, Operation, RequestContext};
 
 /// Diagnostic information about one broker.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -24,9 +24,9 @@ pub struct BrokerDebugInfo {
 }
 
 impl Api {
-    /// Provides the settings and log access that only the host process has. Only the first call has an
+    /// Provides the information that only the host process has. Only the first call has an
     /// effect.
-    pub fn set_process_info(&self, process: ProcessSettingsAndLog) {
+    pub fn set_process_info(&self, process: HostProcessInfo) {
         // A broker runs in a single process, so later calls can be ignored.
         let _ = self.0.process.set(process);
     }

@@ -1,4 +1,4 @@
-//! Information that the host process provides to the broker: its settings and recent log output.
+//! Information that the host process provides to the broker: its settings, recent log output and unused memory.
 
 use std::fmt;
 use std::sync::Arc;
@@ -16,14 +16,16 @@ pub struct BrokerSetting {
 
 /// Information that only the process hosting the broker has.
 #[derive(Clone, Default)]
-pub struct ProcessSettingsAndLog {
+pub struct HostProcessInfo {
     /// All configuration settings.
     pub settings: Vec<BrokerSetting>,
     /// Returns the most recent log lines; `None` if the process does not retain any.
     pub log: Option<Arc<dyn Fn() -> String + Send + Sync>>,
+    /// Returns the anonymous memory that is not in use; `None` if the allocator keeps no statistics.
+    pub allocator_overhead_bytes: Option<fn() -> Option<u64>>,
 }
 
-impl fmt::Debug for ProcessSettingsAndLog {
+impl fmt::Debug for HostProcessInfo {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "ProcessInfo({} settings)", self.settings.len())
     }

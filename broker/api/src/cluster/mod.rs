@@ -50,7 +50,7 @@ pub use diagnostics::{HealthCondition, HealthLevel};
 pub use encryption::{
     BrokerEncryption, DiskEncryption, EncryptionKeyState, KEY_ROTATION_TIMEOUT, broker_encryption_to_proto,
 };
-pub use host_process::{BrokerSetting, ProcessSettingsAndLog};
+pub use host_process::{BrokerSetting, HostProcessInfo};
 pub use monitoring::explain::DiagnosisWithFacts;
 pub use monitoring::health::{ComponentHealth, HealthChange, HealthReport, check_certificate_expiry};
 pub use monitoring::throughput_history::{RecentThroughput, TopicTraffic, TrafficSample};
@@ -105,7 +105,7 @@ pub struct ApiState {
     catch_up: CatchUpWait,
     missing_listeners: OnceLock<Vec<diagnostics::HealthCondition>>,
     storage_sampler: StorageSampler,
-    process: OnceLock<ProcessSettingsAndLog>,
+    process: OnceLock<HostProcessInfo>,
     /// `None` if the data directory is unencrypted.
     encryption: Option<Arc<dyn DiskEncryption>>,
 }

@@ -10,8 +10,8 @@ const METADATA_ENTRY_BYTES: usize = 320;
 const SESSION_PARTITION_BYTES: usize = 128;
 /// Typical memory of the task and the buffers of an idle connection.
 const CONNECTION_BYTES: usize = 24 << 10;
-/// Typical memory of a broker without data: its threads, routes and schemas.
-const RUNTIME_BYTES: usize = 10 << 20;
+/// Typical memory that a broker without data has allocated: its tasks, routes and schemas.
+const RUNTIME_BYTES: usize = 4 << 20;
 
 impl Api {
     pub(super) fn update_memory_metrics(&self) {
@@ -48,6 +48,9 @@ impl Api {
         let components = components.into_iter().map(|(component, bytes)| (component, bytes as u64));
         for (component, bytes) in components.chain(deps.partitions.memory_usage()) {
             metrics.set_component_memory(component, bytes);
+        }
+        if let Some(bytes) = self.0.process.get().and_then(|process| process.allocator_overhead_bytes?()) {
+            metrics.set_component_memory("allocator_overhead", bytes);
         }
     }
 }
