@@ -31,7 +31,7 @@ from limited_cluster import MIB, LimitedCluster
 from slow_readers import SlowReaders
 
 MIN_EXPLAINED = 0.8
-"""The part of a broker's anonymous memory that the component metrics must show."""
+"""The part of a broker's allocated memory, and so of its anonymous memory, that the metrics must show."""
 HEALTHY_RECORDS = 30
 
 
@@ -40,24 +40,27 @@ class IncidentSize:
     """The loads of one run. Clients are counted per protocol or kind of read."""
 
     backlog_mib: int
+    stalled_streams: int
     slow_readers: int
     failed_jobs: int
     large_requests: int
     request_bytes: int
     tolerated_mib: int
-    """The free memory in the allocator, which a small load cannot outweigh."""
+    """The error of the allocator's statistics, which a small load cannot outweigh."""
 
 
 QUICK = IncidentSize(
     backlog_mib=60,
+    stalled_streams=150,
     slow_readers=20,
     failed_jobs=20_000,
     large_requests=8,
     request_bytes=8 * MIB,
-    tolerated_mib=32,
+    tolerated_mib=16,
 )
 FULL = IncidentSize(
     backlog_mib=480,
+    stalled_streams=300,
     slow_readers=100,
     failed_jobs=1_000_000,
     large_requests=50,
@@ -163,6 +166,21 @@ class Incidents:
         require(all(leaders), f"{topic} has a partition without a leader")
         return leaders
 
+    def stalled_streams(self) -> None:
+        """Fill the sockets of streams with small records, and answer their fetches with large ones."""
+        cluster, topic, partitions = self.cluster, slow_readers.TOPIC, slow_readers.PARTITIONS
+        cluster.create("topics", {"name": topic, "partitions": partitions})
+        streams = SlowReaders(cluster.broker(1), [], self.size.stalled_streams, ("SSE", "WebSocket"))
+        streams.bytes_per_read = 1
+        with streams:
+            wait_until("all streams are connected", lambda: streams.connections.total() >= len(streams.kinds))
+            for _ in range(100):
+                produce(self.healthy.producer, topic, [b"x" * 8000], 1)
+            produce(self.healthy.producer, topic, [b"x" * 900_000] * partitions, partitions)
+            self.wait_beside_healthy_clients("the streams wait for memory", self.has_waiting_reads)
+            self.report("during the stall")
+        cluster.delete(f"topics/{topic}")
+
     def slow_readers(self) -> None:
         """Read a backlog of 1 MB batches slowly, beside one client that replays it at full speed."""
         cluster, topic = self.cluster, slow_readers.TOPIC
@@ -178,7 +196,7 @@ class Incidents:
         led = [index for index, leader in enumerate(eventually(partial(self.leaders, topic))) if leader == 1]
         replay = Consumer(KAFKA | {"group.id": "replay", "auto.offset.reset": "earliest"})
         with SlowReaders(cluster.broker(1), led, self.size.slow_readers) as readers:
-            self.wait_beside_healthy_clients("every kind of slow reader has records", readers.have_read(MIB))
+            self.wait_beside_healthy_clients("slow readers wait for memory", self.has_waiting_reads)
             replay.subscribe([topic])
             offsets: set[tuple[int | None, int | None]] = set()
 
@@ -188,6 +206,8 @@ class Incidents:
 
             self.wait_beside_healthy_clients("the backlog is replayed", has_replayed)
             self.report("during the reads")
+            readers.speed_up()
+            self.wait_beside_healthy_clients("every kind of slow reader has records", readers.have_read(MIB))
         # Other kinds of readers would fill the budget first, and hide memory that a stream holds uncharged.
         with SlowReaders(cluster.broker(1), led, 2 * self.size.slow_readers, ("SSE", "NDJSON")) as streams:
             self.wait_beside_healthy_clients("the streams have records", streams.have_read(4 * MIB))
@@ -195,6 +215,11 @@ class Incidents:
         print(f"  {readers.connections.total() - len(readers.kinds)} readers had to connect again")
         replay.close()
         cluster.delete(f"queues/{slow_readers.QUEUE}")
+
+    def has_waiting_reads(self) -> bool:
+        """Return whether the slow readers have used up the first broker's memory for responses."""
+        metrics = eventually(partial(self.cluster.request_text, 1, "GET", "/metrics"))
+        return "\naltair_reads_waiting_for_memory 0\n" not in metrics
 
     def failed_jobs(self) -> None:
         """Let every job of a backlog fail, so that all wait for their retry."""
@@ -259,7 +284,8 @@ class Incidents:
 
         def check(broker: int) -> None:
             sample = self.cluster.measure(broker)
-            minimum = MIN_EXPLAINED * (sample["memory_mib"] - self.size.tolerated_mib)
+            overhead = sample["allocator_overhead_mib"]
+            minimum = overhead + MIN_EXPLAINED * (sample["memory_mib"] - overhead - self.size.tolerated_mib)
             sizes = {name: round(value) for name, value in sample.items() if name.endswith("_mib")}
             require(
                 sample["explained_mib"] >= minimum, f"the metrics of broker {broker} show too little: {sizes}"
@@ -271,16 +297,21 @@ class Incidents:
     def report(self, moment: str) -> None:
         """Print each broker's memory. Fails if its peak was above the limit."""
         samples = [self.cluster.measure(broker) for broker in BROKERS]
+        keys = {
+            "anonymous": "memory",
+            "in metrics": "explained",
+            "of which overhead": "allocator_overhead",
+            "peak": "peak_memory",
+        }
         figures = {
-            name: "/".join(f"{sample[f'{key}_mib']:.0f}" for sample in samples)
-            for name, key in {"anonymous": "memory", "in metrics": "explained", "peak": "peak_memory"}.items()
+            name: "/".join(f"{sample[f'{key}_mib']:.0f}" for sample in samples) for name, key in keys.items()
         }
         print(f"  {moment}, MiB:", ", ".join(f"{name} {figure}" for name, figure in figures.items()))
 
 
 def main() -> None:
     """Run the incidents, and exit with an error if one fails."""
-    names = ["slow-readers", "failed-jobs", "restart", "large-requests"]
+    names = ["stalled-streams", "slow-readers", "failed-jobs", "restart", "large-requests"]
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("work_dir", type=Path)
     parser.add_argument("bin_dir", type=Path)
