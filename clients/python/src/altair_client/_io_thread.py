@@ -11,8 +11,8 @@ from typing import Any
 pinned: set[object] = set()
 """Objects that must not be finalized at exit, or in a forked child, which shares its parent's connections."""
 
-_lock = threading.Lock()
-_loop: _BackgroundLoop | None = None
+_loops: dict[int, _BackgroundLoop] = {}
+"""By process ID, because a forked child has no I/O thread, and uWSGI forks without running fork handlers."""
 
 
 class _BackgroundLoop(asyncio.SelectorEventLoop):
@@ -35,26 +35,28 @@ class _BackgroundLoop(asyncio.SelectorEventLoop):
 
 
 def get_loop() -> asyncio.AbstractEventLoop:
-    global _loop
-    with _lock:
-        if _loop is None:
-            loop = _BackgroundLoop()
-            loop.thread.start()
-            _loop = loop
-        return _loop
+    if not (loop := current_loop()):
+        # A lock could be inherited in its locked state, so the thread that loses the race stops its loop.
+        started = _BackgroundLoop()
+        started.thread.start()
+        if (loop := _loops.setdefault(os.getpid(), started)) is not started:
+            started.call_soon_threadsafe(started.stop)
+            started.thread.join()
+            started.close()
+    return loop
 
 
-def current_loop() -> asyncio.AbstractEventLoop | None:
-    return _loop
+def current_loop() -> _BackgroundLoop | None:
+    return _loops.get(os.getpid())
 
 
 def is_current_thread() -> bool:
     # Under gevent, every greenlet sees the loop as running, but has its own thread ID.
-    return _loop is not None and _loop.thread.ident == threading.get_ident()
+    return (loop := current_loop()) is not None and loop.thread.ident == threading.get_ident()
 
 
 def submit[T](coroutine: Coroutine[Any, Any, T]) -> Future[T]:
-    return asyncio.run_coroutine_threadsafe(coroutine, _loop or get_loop())
+    return asyncio.run_coroutine_threadsafe(coroutine, get_loop())
 
 
 def run[T](coroutine: Coroutine[Any, Any, T]) -> T:
@@ -86,9 +88,9 @@ async def wait_for_event(event: asyncio.Event, timeout: float) -> None:
 
 
 def _reset_after_fork() -> None:
-    global _lock, _loop
-    pinned.add(_loop)
-    _lock, _loop = threading.Lock(), None
+    """Forget the loops of the ancestors, whose process IDs can be reused."""
+    pinned.update(_loops.values())
+    _loops.clear()
 
 
 if hasattr(os, "register_at_fork"):
