@@ -127,15 +127,17 @@ class BrokerPool:
             self.cursor = cursor + 1
             self.metrics.failovers += len(self.urls) > 1
 
-    async def get_auth_headers(self) -> dict[str, str]:
+    async def get_auth_headers(self, timeout: float) -> dict[str, str]:
         if not callable(self._token):
             return self._auth_headers
+        limit = asyncio.timeout(timeout)
         try:
-            return _build_bearer_header(await asyncio.to_thread(self._token))
+            async with limit:
+                return _build_bearer_header(await asyncio.to_thread(self._token))
         except Exception as cause:
             problem = {
                 "detail": "cannot get a token",
-                "reason": str(cause),
+                "reason": "the token function did not return in time" if limit.expired() else str(cause),
                 "retriable": True,
                 "definite": True,
             }
@@ -172,7 +174,8 @@ class BrokerPool:
             return False
 
     async def _exchange(self, url: str, request: Request, timeout: float) -> Json:
-        body = request.body
+        body, deadline = request.body, monotonic() + timeout
+        auth_headers = await self.get_auth_headers(timeout)
         try:
             async with (
                 self.sessions.use() as session,
@@ -180,12 +183,8 @@ class BrokerPool:
                     request.method,
                     url + request.root + request.path,
                     data=io.BytesIO(body) if body and len(body) > _MAX_UNSTREAMED_BYTES else body,
-                    headers={
-                        "content-type": "application/json",
-                        **await self.get_auth_headers(),
-                        **request.headers,
-                    },
-                    timeout=aiohttp.ClientTimeout(total=max(timeout, 0.001)),
+                    headers={"content-type": "application/json", **auth_headers, **request.headers},
+                    timeout=aiohttp.ClientTimeout(total=max(deadline - monotonic(), 0.001)),
                     allow_redirects=False,
                 ) as response,
             ):

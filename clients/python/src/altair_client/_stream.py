@@ -179,7 +179,7 @@ class MessageStream:
         try:
             return await session.ws_connect(
                 url + path,
-                headers=await self._pool.get_auth_headers(),
+                headers=await self._pool.get_auth_headers(ATTEMPT_TIMEOUT),
                 timeout=aiohttp.ClientWSTimeout(ws_receive=ATTEMPT_TIMEOUT, ws_close=ATTEMPT_TIMEOUT),
                 autoping=False,
                 max_msg_size=0,

@@ -10,7 +10,7 @@ from weakref import WeakValueDictionary
 from .._broker_pool import BrokerPool, Request
 from .._encoding import Json
 from .._errors import AltairError
-from .._retries import RetryingCall, new_idempotency_key
+from .._retries import MIN_ATTEMPT_TIME, RetryingCall, new_idempotency_key
 from .calls import CallGroup, ProduceCall
 from .send_queue import ProcessState, SendQueue
 
@@ -116,18 +116,27 @@ class OrderedWriter:
     def _enqueue(self, group: CallGroup) -> None:
         """Share requests only among calls with one token, because a function can choose a user for each."""
         if self._pool.has_token_function:
-            self._process.spawn(
-                group.calls[0], self._pool.get_auth_headers(), partial(self._enqueue_by_token, group)
-            )
+            timeout = max(self._deadline(group, group.calls[0]) - monotonic(), MIN_ATTEMPT_TIME)
+            headers = self._pool.get_auth_headers(timeout)
+            self._process.spawn(group.calls[0], headers, partial(self._enqueue_by_token, group))
         else:
             self._queue.add(group)
 
     def _enqueue_by_token(self, group: CallGroup, headers: asyncio.Task[dict[str, str]]) -> None:
         # Without a token, the group gets a queue of its own, whose request retries the function.
         queue = SendQueue(self._pool, self._process)
-        if not headers.cancelled() and not headers.exception():
+        if headers.cancelled():
+            pass
+        elif error := headers.exception():
+            for call in group.calls:
+                if self._deadline(group, call) <= monotonic() + MIN_ATTEMPT_TIME:
+                    call.reject(error)
+        else:
             queue = self._queues_by_token.setdefault(headers.result()["authorization"], queue)
         queue.add(group)
+
+    def _deadline(self, group: CallGroup, call: ProduceCall) -> float:
+        return max(call.called_at, group.unblocked_at) + self._pool.timeout
 
     def _end_group(self, turn: _Turn | None, group: CallGroup) -> None:
         self._pending_bytes -= group.reserved_bytes
