@@ -80,12 +80,15 @@ export function toRestMessage(message) {
   if (message.keySchemaMessage !== undefined) fields.key_schema_message = message.keySchemaMessage;
   if (headers !== undefined) fields.headers = headers && encodeHeaders(headers);
   if (timestamp) fields.timestamp_ms = toEpochMs(timestamp);
-  if (delay !== undefined) fields.delay = formatDuration(delay);
+  if (delay !== undefined && !ZERO_DURATION.test(String(delay))) fields.delay = formatDuration(delay);
   if (deliverAt !== undefined)
     fields.deliver_at = deliverAt instanceof Date ? new Date(toEpochMs(deliverAt)).toISOString() : deliverAt;
   if (ttl !== undefined) fields.ttl = formatDuration(ttl);
   return fields;
 }
+
+/** A delay of 0 is omitted, because only messages without a delay keep their call order. */
+const ZERO_DURATION = /^(?:0|(?:0+(?:\.0+)?(?:ms|s|m|h|d) ?)+)$/;
 
 /** @param {object} headers */
 function encodeHeaders(headers) {

@@ -70,6 +70,25 @@ test("requests use the dispatcher of fetch, and decode text that spans several r
   assert.ok(dispatch.mock.callCount() >= 2);
 });
 
+test("messages with a delay of 0 keep the order of their key across a retry", options, async (t) => {
+  const [altair, original] = [await connect("undelayed"), fetch];
+  const mocked = t.mock.method(globalThis, "fetch", original);
+  const produce = (/** @type {string | number} */ delay) =>
+    altair.produce({ topic: "undelayed", key: "k", value: String(delay), delay });
+  for (const delay of [0, "0s"]) {
+    const { promise: hasFailed, resolve } = Promise.withResolvers();
+    mocked.mock.mockImplementationOnce(async () => {
+      resolve(undefined);
+      throw new TypeError("fetch failed");
+    });
+    await Promise.all([produce(delay), hasFailed.then(() => produce("0ms"))]);
+  }
+  assert.deepEqual(
+    (await read(altair, "undelayed")).map(({ value }) => value),
+    ["0", "0ms", "0s", "0ms"],
+  );
+});
+
 test("calls share a request only if the token source gives them the same token", options, async (t) => {
   await connect("tenants");
   const [tenant, original] = [new AsyncLocalStorage(), fetch];

@@ -111,6 +111,37 @@ def test_writes_of_a_key_stay_in_order_across_a_retry_and_a_cancellation(client,
     assert [message.json() for message in read(client, topic, 6)] == [0, 2, 3] * 2
 
 
+@pytest.mark.parametrize("delay", [0, "0s"])
+def test_a_write_with_a_delay_of_zero_is_not_overtaken_while_it_is_retried(client, proxy, topic, delay):
+    async_client, dropped = AsyncClient(proxy.url, timeout=TIMEOUT), []
+    proxy.drops = lambda data: b'"value":0' in data and len(dropped) < 5 and not dropped.append(data)
+
+    async def produce():
+        first = asyncio.create_task(async_client.produce(topic, 0, key="k", delay=delay))
+        await asyncio.to_thread(wait_for, lambda: dropped)
+        await asyncio.gather(first, async_client.produce(topic, 1, key="k", delay=delay))
+
+    asyncio.run(produce())
+    assert [message.json() for message in read(client, topic, 2)] == [0, 1]
+
+
+def test_the_timeout_covers_a_token_function_that_blocks(url, topic):
+    released = threading.Event()
+    client = Client(url, token=lambda: released.wait(TIMEOUT) and "token", timeout=0.2)
+    calls = [
+        lambda: client.produce(topic, 1),
+        lambda: client.produce_batch(topic, [Record(1)]),
+        lambda: client.request("POST", "/topics", {"name": "never"}),
+    ]
+    try:
+        for call in calls:
+            with pytest.raises(AltairError, match="token function", check=lambda error: error.definite):
+                call()
+    finally:
+        released.set()
+    assert Client(url).produce(topic, 1).offset == 0
+
+
 def test_conditional_writes(client, table):
     for key in ("a/b?c#d%é", "..", b"\0\xff"):
         offset = client.put(table, key, {"n": 1}, if_absent=True).offset

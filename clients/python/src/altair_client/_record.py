@@ -7,7 +7,16 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Literal, TypeAlias, TypedDict, Unpack
 
-from ._encoding import Binary, Duration, Json, encode_json, format_duration, reject_unknown_options, to_bytes
+from ._encoding import (
+    Binary,
+    Duration,
+    Json,
+    encode_json,
+    format_duration,
+    reject_unknown_options,
+    to_bytes,
+    to_seconds,
+)
 
 Acks: TypeAlias = Literal["all", "leader", "none"]
 
@@ -78,6 +87,8 @@ def _encode_option(name: str, value: Json) -> dict[str, object]:
             return _encode_field(name, value)
         case "headers":
             return {name: [_encode_header(*header) for header in value.items()]}
+        case "delay" if not to_seconds(value):
+            return {}
         case "delay" | "ttl":
             return {name: format_duration(value)}
         case "timestamp":
