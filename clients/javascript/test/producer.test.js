@@ -76,10 +76,11 @@ test("messages with a delay of 0 keep the order of their key across a retry", op
   const produce = (/** @type {string | number} */ delay) =>
     altair.produce({ topic: "undelayed", key: "k", value: String(delay), delay });
   for (const delay of [0, "0s"]) {
-    const { promise: hasFailed, resolve } = Promise.withResolvers();
-    mocked.mock.mockImplementationOnce(async () => {
-      resolve(undefined);
-      throw new TypeError("fetch failed");
+    const hasFailed = new Promise((resolve) => {
+      mocked.mock.mockImplementationOnce(async () => {
+        resolve(undefined);
+        throw new TypeError("fetch failed");
+      });
     });
     await Promise.all([produce(delay), hasFailed.then(() => produce("0ms"))]);
   }
