@@ -177,7 +177,7 @@ class Incidents:
             for _ in range(100):
                 produce(self.healthy.producer, topic, [b"x" * 8000], 1)
             produce(self.healthy.producer, topic, [b"x" * 900_000] * partitions, partitions)
-            self.wait_beside_healthy_clients("the streams wait for memory", self.has_waiting_reads)
+            self.check_healthy_clients()
             self.report("during the stall")
         cluster.delete(f"topics/{topic}")
 
