@@ -11,7 +11,7 @@ use crate::support::TestBroker;
 use crate::support::rest::{get, http, send};
 
 /// Creates the queue `q` on the topic `t`. Returns the brokers, the leader's index and another broker's address.
-async fn start_queue(mode: &str) -> (Vec<TestBroker>, usize, SocketAddr) {
+pub(super) async fn start_queue(mode: &str) -> (Vec<TestBroker>, usize, SocketAddr) {
     let brokers = durable_cluster().await;
     post(http(&brokers[0]), "topics", json!({"name": "t", "partitions": 1, "replication_factor": 1})).await;
     let topic =

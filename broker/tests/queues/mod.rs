@@ -13,6 +13,7 @@ mod empty_selections;
 mod grpc;
 mod internal_api;
 mod job_actions;
+mod job_cancellation;
 mod job_fixture;
 mod jobs;
 mod leader_changes;

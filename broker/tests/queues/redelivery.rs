@@ -318,3 +318,60 @@ async fn restored_copy_needs_alter_permission_and_is_stored_once() {
     assert_eq!(restore(plain()).await, Ok(Some(Offset(2))));
     broker.stop().await;
 }
+
+async fn pending_letters(address: SocketAddr, field: &str) -> Vec<Value> {
+    column(
+        wait_for(address, "dlq/dead", |page| page["letters"].is_array()).await["letters"].as_array().unwrap(),
+        field,
+    )
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn retry_settles_only_the_dead_letter_of_its_job() {
+    let (broker, address) = start_with_topics(&["t", "dead"]).await;
+    produce(address, "t", &["a", "b", "c"]).await;
+    for queue in ["mail", "billing"] {
+        create_queue(address, queue, "t").await;
+        let leases = column(&receive(address, queue, 3).await, "lease");
+        post(address, &format!("queues/{queue}/settle"), json!({"rejected": leases})).await;
+    }
+    // The dead letters may still be in flight.
+    assert_eq!(act(address, "billing", "retry", &["t/0@2", "t/0@0"]).await, ["redelivered"; 2]);
+    read_topic(address, "dead", 6).await;
+    let mut queues = pending_letters(address, "queue").await;
+    queues.sort_by_key(Value::to_string);
+    assert_eq!(queues, ["billing", "mail", "mail", "mail"]);
+    post(address, "dlq/dead/redrive", json!({"queue": "billing"})).await;
+    assert_eq!(finish(address, "billing", 3).await, ["a", "c", "b"]);
+    wait_for_backlog(address, "billing", 0).await;
+    broker.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn resend_settles_the_dead_letter_of_an_earlier_resend() {
+    let (broker, address) = start_with_topics(&["t", "dead"]).await;
+    let _endpoint = subscribe(address, "failing", "500 Error").await;
+    produce(address, "t", &["paid"]).await;
+    for letters in 1..=2 {
+        read_topic(address, "dead", letters).await;
+        assert_eq!(act(address, "failing", "retry", &["t/0@0"]).await, ["redelivered"]);
+    }
+    read_topic(address, "dead", 3).await;
+    assert_eq!(pending_letters(address, "origin").await, ["t/0@2"]);
+    broker.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn retry_keeps_the_dead_letter_of_another_record_at_its_position() {
+    let (broker, address) = start_with_topics(&["t", "dead"]).await;
+    create_queue(address, "q", "t").await;
+    produce(address, "t", &["new"]).await;
+    finish(address, "q", 1).await;
+    let headers =
+        json!({"altair-dlq-reason": "rejected", "altair-dlq-origin": "t/0@0", "altair-dlq-queue": "q"});
+    post(address, "messages", json!({"topic": "dead", "value": "of a deleted topic", "headers": headers}))
+        .await;
+    assert_eq!(act(address, "q", "retry", &["t/0@0"]).await, ["redelivered"]);
+    assert_eq!(pending_letters(address, "origin").await, ["t/0@0"]);
+    broker.stop().await;
+}

@@ -9,6 +9,7 @@ mod certificate_renewal;
 mod crons;
 mod incomplete_copies;
 mod job_actions;
+mod job_copies;
 mod kafka;
 mod kafka_source;
 mod kafka_versions;
