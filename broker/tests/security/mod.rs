@@ -15,6 +15,7 @@ mod kafka_source;
 mod kafka_versions;
 mod mirror_certificates;
 mod oidc;
+mod owner_warnings;
 mod producer_id_authorization;
 mod provisioning;
 mod quotas;
@@ -29,6 +30,7 @@ mod stale_metadata;
 mod subscription_acls;
 mod tls;
 mod unauthenticated;
+mod unexpected_bodies;
 mod user_transfer;
 
 use std::sync::Arc;

@@ -1,6 +1,7 @@
 //! Tests TLS and mTLS, both from clients to brokers and between brokers.
 
 mod client_certificates;
+mod intermediate_ca;
 mod reloading;
 
 use std::net::SocketAddr;
