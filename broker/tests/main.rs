@@ -24,6 +24,7 @@ mod kafka;
 mod log_gaps;
 mod network_partitions;
 mod queues;
+mod regex_subscriptions;
 mod remote_reads;
 mod remote_storage;
 mod resource_usage;
