@@ -7,6 +7,7 @@ mod cli_existence_flags;
 mod cli_job_actions;
 mod cli_safeguards;
 mod cli_webhook_subscriptions;
+mod delayed_order;
 mod delivery_log;
 mod delivery_rate;
 mod empty_selections;
