@@ -242,6 +242,7 @@
 - explain: queue mail
   expect: poison-record
   certainty: proven
+  state: threatened
   facts:
     queues: { mail: { dead: 3 } }
 
@@ -398,6 +399,16 @@
   says: ['t/0@4 may be crashing', no worker is receiving, queue cancel q]
   facts: { queues: { q: { open: 101, suspects: 1, oldest_ms: 90000, top_suspect: { partition: t/0, offset: 4, attempts: 8 } } } }
 
+# From the third crash on, the job is named although the workers are busy with others.
+- explain: queue q
+  expect: poison-record
+  says: ['t/0@4 may be crashing', 'as often as t/1@7']
+  facts:
+    queues:
+      q: { open: 400, leased: 20, suspects: 9, oldest_ms: 90000, top_suspect: { partition: t/0, offset: 4, attempts: 3, tied: [t/1@7] } }
+
+- { explain: queue q, expect: slow-handler, facts: { queues: { q: { open: 400, leased: 20, suspects: 9, oldest_ms: 90000, top_suspect: { partition: t/0, offset: 4, attempts: 2 } } } } }
+
 - { explain: queue q, expect: queue-memory-full, facts: { queues: { q: { open: 900, waiting: 800, memory_limited: 100, has_idle_workers: true, oldest_ms: 90000 } } } }
 - { explain: queue q, expect: slow-handler, facts: { queues: { q: { open: 900, leased: 8, memory_limited: 100, oldest_ms: 90000 } } } }
 - { explain: cluster, expect: suspects-waiting, facts: { conditions: [{ kind: suspects-waiting, level: degraded, scope: warning, topic: t, message: m }] } }
@@ -489,6 +500,20 @@
   says: [client billing of user apps (10.0.0.7) was disconnected 1 time, unsupported version 2 of Produce]
   facts:
     troubles: [{ error: unsupported_version, kind: cluster, about: Produce, client: billing, user: apps, host: 10.0.0.7, times: 1, since_ms: 999000, last_ms: 999000, text: unsupported version 2 of Produce }]
+
+# A consumer that cannot fetch is not merely slow.
+- explain: cluster
+  expect: unsupported-version
+  facts:
+    groups: { metrics: { members: [[Telegraf, host]], partitions: { orders/0: { owner: Telegraf, lag: 500, lag_ms: 90000 } } } }
+    troubles: [{ error: unsupported_version, kind: cluster, about: Fetch, client: Telegraf, times: 9, since_ms: 900000, last_ms: 999000, text: unsupported version 3 of Fetch }]
+
+- explain: group billing
+  expect: join-rejected
+  says: [client worker was rejected by the group billing 1 time, members per group]
+  facts:
+    groups: { billing: { members: [[worker, host]] } }
+    troubles: [{ error: group_limit, kind: group, about: billing, client: worker, times: 1, since_ms: 999000, last_ms: 999000, text: too many members per group }]
 
 - explain: topic orders
   expect: cold-reads
