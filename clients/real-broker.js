@@ -15,6 +15,7 @@ import { fileURLToPath } from "node:url";
 
 /** @typedef {{ address: string, grpcAddress: string, stop: () => Promise<void> }} RealBroker */
 
+export const binary = process.env.ALTAIR ?? fileURLToPath(new URL("../target/debug/altair", import.meta.url));
 const STARTUP_TIMEOUT_MS = 60_000;
 
 // broker/local/src/supervise/port_reservation.rs defines these blocks of ports and explains the protocol.
@@ -28,7 +29,6 @@ const BLOCK_COUNT = 270;
  * @returns {Promise<RealBroker>}
  */
 export async function startBroker(extraSettings = []) {
-  const binary = process.env.ALTAIR ?? fileURLToPath(new URL("../target/debug/altair", import.meta.url));
   assert.ok(existsSync(binary), `broker binary not found at ${binary}: build it, or set ALTAIR to its path`);
   const dataDir = await mkdtemp(join(tmpdir(), "altair-clients-"));
   const [http, grpc, peer, kafka] = await freePorts(4);

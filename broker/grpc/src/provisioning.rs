@@ -42,6 +42,12 @@ calls! {
         let claims = page.claims.into_iter().map(claim_to_proto).collect();
         pb::ListClaimsResponse { claims, next: page.next.map(resource_to_proto) }
     }
+    check_owners(pb::CheckOwnersRequest { resources, .. }) -> pb::CheckOwnersResponse within DEFAULT_METADATA_TIMEOUT {
+        let resources = resources.into_iter().map(resource_from_proto).collect::<Result<Vec<_>, ApiError>>()?;
+        let mut response = pb::CheckOwnersResponse::default();
+        response.warnings.extend(api.access.check_owners(&context, resources)?);
+        response
+    }
     check_password(pb::CheckPasswordRequest { user, password })
         -> pb::CheckPasswordResponse within DEFAULT_METADATA_TIMEOUT {
         let matches = api.access.check_user_password(&context, user, SecretText(password)).await?;

@@ -34,6 +34,27 @@ export function showToast(text) {
 }
 
 /**
+ * Shows the broker's warning about a successful change, if there is one, and then calls `onClose`. Unlike a toast,
+ * the dialog also suits a change after which the console leaves the page.
+ * @param {string[]} warnings
+ * @param {() => void} onClose
+ */
+export function showWarnings(warnings, onClose) {
+  if (warnings.length === 0) return onClose();
+  const { dialog } = openDialog({
+    title: "Done, with a warning",
+    closeLabel: "Close",
+    content: warningNotes(warnings),
+  });
+  dialog.addEventListener("close", onClose);
+}
+
+/** @param {string[]} warnings */
+export function warningNotes(warnings) {
+  return warnings.map((warning) => h("p", { class: "impact warn" }, toSentence(warning)));
+}
+
+/**
  * Falls back to `execCommand` on plain HTTP, where browsers do not provide the Clipboard API.
  * @param {string} text
  */

@@ -1,7 +1,7 @@
 // The page that lists cron schedules with their next ticks.
 
 import { apiGet, apiRequest, apiUrl } from "./api.js";
-import { commandBlock, dataTable, emptyState, openDialog, statusBadge } from "./components.js";
+import { commandBlock, dataTable, emptyState, openDialog, showWarnings, statusBadge } from "./components.js";
 import { h, setChildren } from "./dom.js";
 import { formatDateTime, pluralize } from "./format.js";
 import { pageUrl } from "./hash-routes.js";
@@ -139,8 +139,10 @@ function openActionDialog(name, verb, refresh) {
     content: h("p", null, ACTIONS[verb].effect),
     commands: () => [cliCommand(`cron ${verb}`, name), curlCommand(method, url)],
     onSubmit: async () => {
-      await apiRequest(method, url);
-      refresh();
+      /** @type {string[]} */
+      const warnings = [];
+      await apiRequest(method, url, { onWarning: (warning) => warnings.push(warning) });
+      showWarnings(warnings, refresh);
     },
   });
 }

@@ -1,7 +1,7 @@
 // The pause, delete and offset reset dialogs that consumer groups, queues and subscriptions share.
 
 import { ApiError, apiRequest } from "./api.js";
-import { dataTable, errorBox, formField, openDialog, selectInput, showToast } from "./components.js";
+import { dataTable, errorBox, formField, openDialog, selectInput, showToast, showWarnings } from "./components.js";
 import { h, setChildren } from "./dom.js";
 import { formatNumber, pluralize, UNKNOWN } from "./format.js";
 import { cliCommand, curlCommand } from "./shell-commands.js";
@@ -60,8 +60,10 @@ export function openDeleteGroupDialog({ name, subcommand, url, onDone }, descrip
     content: h("p", null, description),
     commands: () => [cliCommand(`${subcommand} delete`, name), curlCommand("DELETE", url)],
     onSubmit: async () => {
-      await apiRequest("DELETE", url);
-      onDone();
+      /** @type {string[]} */
+      const warnings = [];
+      await apiRequest("DELETE", url, { onWarning: (warning) => warnings.push(warning) });
+      showWarnings(warnings, onDone);
     },
   });
 }

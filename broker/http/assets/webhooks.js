@@ -10,8 +10,10 @@ import {
   formField,
   openDialog,
   selectInput,
+  showWarnings,
   statusBadge,
   toSentence,
+  warningNotes,
 } from "./components.js";
 import { h, setChildren } from "./dom.js";
 import { fetchDiagnoses, statusWithCause } from "./explain.js";
@@ -414,10 +416,10 @@ function openRotateSecretDialog({ name }, refresh) {
 
 /**
  * Shows a new signing secret in a dialog. The console keeps no copy of it after the dialog is closed.
- * @param {Queue} subscription
+ * @param {Queue & { warnings?: string[] }} subscription
  * @param {() => void} onClose
  */
-function showSecretOnce({ name, secrets: [secret] = [] }, onClose) {
+function showSecretOnce({ name, secrets: [secret] = [], warnings = [] }, onClose) {
   if (!secret) return onClose();
   const { dialog } = openDialog({
     title: `Signing secret of ${name}`,
@@ -435,6 +437,7 @@ function showSecretOnce({ name, secrets: [secret] = [] }, onClose) {
         { class: "command-block" },
         h("div", null, h("code", null, secret), copyButton(secret, "Copy", "Copy the secret")),
       ),
+      ...warningNotes(warnings),
     ],
   });
   dialog.addEventListener("close", onClose);
@@ -594,8 +597,10 @@ function openEditDialog(subscription, endpoint, refresh) {
     },
     onSubmit: async (values) => {
       settings.validate(values);
-      await apiRequest("PATCH", url, { body: buildBody(values) });
-      refresh();
+      /** @type {string[]} */
+      const warnings = [];
+      await apiRequest("PATCH", url, { body: buildBody(values), onWarning: (warning) => warnings.push(warning) });
+      showWarnings(warnings, refresh);
     },
   });
 }

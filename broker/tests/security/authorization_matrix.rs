@@ -22,6 +22,7 @@ const FILTERED_OPERATIONS: &[Operation] = &[
     Operation::GetBrokerMetadata,
     Operation::ListGroups,
     Operation::ListClaims,
+    Operation::CheckOwners,
     Operation::ValidateResources,
     Operation::ListQueues,
     Operation::ListResourceDetails,

@@ -3,6 +3,9 @@
 use std::io::Write as _;
 use std::process::{Command, Stdio};
 
+use client::{Client, ClientConfig, Login};
+use wire::pb;
+
 use super::user_transfer::CliSession;
 use super::{PASSWORD, secure_config, wait_for_admin};
 use crate::support::TestBroker;
@@ -105,6 +108,14 @@ async fn command_names_the_owners_that_undo_it() {
     for command in [delete_token.as_str(), "user delete other --yes", "sub delete crm --dry-run"] {
         assert!(!admin.run(command).contains(WARNING), "{command}");
     }
+    let billing = Login::password("billing", "leaked");
+    let client = Client::start(ClientConfig::new([admin.address.clone()]).login(billing)).unwrap();
+    let mut request = pb::CheckOwnersRequest::default();
+    for (kind, name) in [("queue", "q"), ("user", "billing")] {
+        request.resources.push(pb::ResourceRef { kind: kind.into(), name: name.into(), acl: None });
+    }
+    let warnings = client.provisioning().check_owners(request).await.unwrap().warnings;
+    assert!(warnings.concat().ends_with(": shop (user billing)"), "the queue is hidden: {warnings:?}");
     assert_eq!(named_owners(&change_own_password(&admin.address)), ["shop"]);
     resources.apply();
     CliSession::with_password(&resources.brokers[0], "billing", "leaked").run("user whoami");

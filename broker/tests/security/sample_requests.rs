@@ -202,6 +202,7 @@ pub async fn call_operation(
         Operation::ListRemainingAccess => api.access.list_remaining_access(context, "nobody").map(drop),
         Operation::ListRemainingGrants => api.access.list_remaining_grants(context, &[]).map(drop),
         Operation::ListClaims => api.access.list_claims(context, None).await.map(drop),
+        Operation::CheckOwners => api.access.check_owners(context, Vec::new()).map(drop),
         Operation::CheckPassword => {
             api.access.check_user_password(context, "eve".into(), SecretText("x".into())).await.map(drop)
         }

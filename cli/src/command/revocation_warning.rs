@@ -1,6 +1,7 @@
-//! Warnings after a change of users, tokens or ACLs: the brokers that may not have applied it, and what still grants
-//! access.
+//! Warnings after a change of users, tokens or ACLs: the brokers that may not have applied it, what still grants
+//! access, and the owners that can undo it.
 
+use resources::model::ResourceKind;
 use wire::error_code::ErrorCode;
 use wire::pb;
 
@@ -24,6 +25,42 @@ pub(super) async fn with_revocation_warning<T, E>(
         )]);
     }
     Ok(changed)
+}
+
+/// Runs `change`, and names the owners of `resources` if it has succeeded.
+pub(super) async fn with_owner_warning<T, E>(
+    context: &CommandContext,
+    resources: Vec<pb::ResourceRef>,
+    change: impl Future<Output = Result<T, E>>,
+) -> Result<T, E> {
+    // A deletion removes the owner.
+    let warnings = check_owners(context, resources).await;
+    let changed = change.await?;
+    stderr_messages::warn(&warnings);
+    Ok(changed)
+}
+
+pub(super) fn resource_ref(kind: ResourceKind, name: &str) -> pb::ResourceRef {
+    pb::ResourceRef { kind: kind.name().to_owned(), name: name.to_owned(), acl: None }
+}
+
+pub(super) fn acl_ref(acl: pb::Rule) -> pb::ResourceRef {
+    pb::ResourceRef { acl: Some(acl), ..resource_ref(ResourceKind::Acl, "") }
+}
+
+async fn check_owners(context: &CommandContext, resources: Vec<pb::ResourceRef>) -> Vec<String> {
+    let Some(client) = context.client().ok().filter(|_| !resources.is_empty()) else { return Vec::new() };
+    let mut request = pb::CheckOwnersRequest::default();
+    request.resources = resources;
+    match client.provisioning().check_owners(request).await {
+        Ok(response) => response.warnings,
+        Err(error) if matches!(error.code(), ErrorCode::UnsupportedVersion | ErrorCode::NotSupported) => {
+            Vec::new()
+        }
+        Err(error) => {
+            vec![format!("cannot check whether an owner can undo the change: {:#}", error.into_api())]
+        }
+    }
 }
 
 /// Returns warnings about the credentials and ACLs that the name `user` still has.

@@ -24,6 +24,8 @@ calls! {
     release_resources(ChangeClaimsRequest) -> ChangeClaimsResponse, Deduplicated;
     /// Lists one page of claims.
     list_claims(ListClaimsRequest) -> ListClaimsResponse, Always;
+    /// Names the owners whose next `apply` can undo a change of the given resources.
+    check_owners(CheckOwnersRequest) -> CheckOwnersResponse, Always;
     /// Compares a password with a user's credentials.
     check_password(CheckPasswordRequest) -> CheckPasswordResponse, Always;
     /// Compares a signing secret and headers with those of a webhook.

@@ -34,6 +34,8 @@ const NON_REQUEST_METHODS: &[&str] = &[
     "wait_until_serving",
     "wait_until_rejoined",
     "revocation_warning",
+    "owner_warning",
+    "user_with_grants",
     "is_impaired",
     "should_be_avoided",
     "wait_for_start_of_removal",

@@ -163,7 +163,7 @@ impl AccessLayer {
 }
 
 /// `None` for a cron schedule that does not exist, because the permission depends on its topic.
-fn deletion_permission<'a>(
+pub(super) fn deletion_permission<'a>(
     image: &'a MetadataImage,
     resource: &'a ClaimedResource,
 ) -> Option<((AclOperation, ResourceKind), &'a str)> {
@@ -184,14 +184,19 @@ fn deletion_permission<'a>(
     Some(((AclOperation::Delete, kind), resource.name.as_str()))
 }
 
+pub(super) fn check_resource_count(resources: &[ClaimedResource]) -> Result<(), ApiError> {
+    if resources.len() > RESOURCES_PER_REQUEST_MAX {
+        return Err(invalid("a request can name at most 10,000 resources", "split it into several requests"));
+    }
+    Ok(())
+}
+
 fn validate_batch(ClaimBatch { owner, resources }: &ClaimBatch) -> Result<(), ApiError> {
     let is_allowed = |character: char| character.is_ascii_alphanumeric() || "._-/".contains(character);
     if !(1..=OWNER_BYTES_MAX).contains(&owner.len()) || !owner.chars().all(is_allowed) {
         return Err(invalid("invalid owner name", "use 1 to 100 characters from a-z A-Z 0-9 . _ - /"));
     }
-    if resources.len() > RESOURCES_PER_REQUEST_MAX {
-        return Err(invalid("a request can name at most 10,000 resources", "split it into several requests"));
-    }
+    check_resource_count(resources)?;
     if resources.iter().any(|resource| !(1..=NAME_BYTES_MAX).contains(&resource.name.len())) {
         return Err(invalid("invalid resource name", "use 1 to 1,024 bytes"));
     }

@@ -7,6 +7,7 @@ pub(crate) mod connection_auth;
 pub(crate) mod connection_limits;
 pub(crate) mod in_flight_limits;
 pub(crate) mod operation_permissions;
+mod owner_warning;
 pub(crate) mod quota_usage;
 pub(crate) mod quotas;
 pub(crate) mod request_admission;

@@ -417,6 +417,8 @@ operations! {
     ReleaseResources: Alter Cluster,
     /// List the owners of resources.
     ListClaims: Describe Topic,
+    /// Name the owners that can undo a change of resources.
+    CheckOwners: Describe Topic,
     /// Validate declarations of resources.
     ValidateResources: Describe Topic,
     /// Get the caller's identity.

@@ -296,7 +296,9 @@ impl QueueLayer {
                 let push = queue.settings.push.as_mut().filter(|_| has_secrets);
                 let push = push.ok_or_else(|| no_endpoint_error(&request.name))?;
                 self.add_secret(push, self.new_secret(), request.overlap);
-                Ok(QueueDescription::from_queue(self.put_queue(queue, deadline).await?, true))
+                let rotated = QueueDescription::from_queue(self.put_queue(queue, deadline).await?, true);
+                let owners = self.access.owner_warning(&[ClaimKind::Queue.named(&request.name)]);
+                Ok(QueueDescription { warnings: Vec::from_iter(owners), ..rotated })
             },
         )
     }

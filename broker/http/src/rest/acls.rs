@@ -1,6 +1,6 @@
 //! REST operations that manage ACLs and check a user's permissions.
 
-use api::{AclOperation, AclRule, CheckPermissionRequest, ResourceKind};
+use api::{AclOperation, AclRule, CheckPermissionRequest, ClaimKind, ResourceKind};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use wire::api_error::ApiError;
@@ -184,7 +184,9 @@ async fn remove(req: RestRequest) -> Result<JsonResponse<AclRuleList>, HttpProbl
         // The rule is already gone, so the removal succeeds.
         return Ok(AclRuleList { rules: Vec::new() }.into());
     }
+    let owners = req.api.access.owner_warning(&[ClaimKind::Acl.named(&id)]);
     let changed = req.api.access.alter_acls(&req.context, matching.clone(), false).await?;
+    warn(owners);
     warn(req.api.access.list_remaining_grants(&req.context, &matching).unwrap_or_default());
     warn(req.api.access.revocation_warning());
     Ok(AclRuleList { rules: changed.into_iter().map(AclRuleDocument::from).collect() }.into())

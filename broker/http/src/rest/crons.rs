@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use api::{CronDescription, CronSettings, TriggeredRecord};
+use api::{ClaimKind, CronDescription, CronSettings, TriggeredRecord};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
 use http::StatusCode;
@@ -277,7 +277,10 @@ async fn update(req: RestRequest, body: CronChange) -> CronResponse {
 
 async fn delete(req: RestRequest) -> CronResponse {
     let (name, dry_run) = (req.path_param("cron"), req.query.flag("dry_run"));
-    Ok(CronDocument::from(req.api.queues.delete_cron(&req.context, name, dry_run).await?).into())
+    let owners = req.api.access.owner_warning(&[ClaimKind::Cron.named(&name)]);
+    let deleted = req.api.queues.delete_cron(&req.context, name, dry_run).await?;
+    warn(owners.filter(|_| !dry_run));
+    Ok(CronDocument::from(deleted).into())
 }
 
 async fn set_paused(req: RestRequest, paused: bool) -> CronResponse {

@@ -1,6 +1,6 @@
 //! REST operations that manage users.
 
-use api::{PutUserRequest, SecretText, UserDescription};
+use api::{ClaimKind, PutUserRequest, SecretText, UserDescription};
 use http::StatusCode;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -107,6 +107,7 @@ async fn update(
             return Err(HttpProblem::invalid("no changes specified", "set roles, password or both"));
         }
     }
+    warn(req.api.access.owner_warning(&[ClaimKind::User.named(&name)]));
     warn_after_revocation(&req, remaining().or(earlier));
     Ok(UpdateUserResultDocument { changed: name }.into())
 }
@@ -121,7 +122,9 @@ struct UpdateUserResultDocument {
 
 async fn delete(req: RestRequest) -> Result<JsonResponse<DeleteUserResultDocument>, HttpProblem> {
     let name = req.path_param("user");
+    let owners = req.api.access.owner_warning(&req.api.access.user_with_grants(&name));
     req.api.access.delete_user(&req.context, name.clone()).await?;
+    warn(owners);
     warn_after_revocation(&req, req.api.access.list_remaining_access(&req.context, &name).ok());
     Ok(DeleteUserResultDocument { deleted: name }.into())
 }

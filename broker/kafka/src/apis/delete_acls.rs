@@ -89,7 +89,12 @@ async fn delete_matching(
         existing.iter().filter(|(acl, _)| filter.matches(acl)).cloned().collect();
     for batch in matching.chunks(DELETE_BATCH_SIZE) {
         let rules = batch.iter().map(|(_, rule)| rule.clone()).collect();
+        let ids = Vec::from_iter(batch.iter().map(|(_, rule)| api::ClaimKind::Acl.named(&api::acl_id(rule))));
+        let owners = call.api.access.owner_warning(&ids);
         call.api.access.alter_acls(&call.context, rules, false).await?;
+        if let Some(warning) = owners {
+            tracing::warn!(%warning, "ACLs were removed");
+        }
     }
     Ok(matching.into_iter().map(|(acl, _)| acl.into()).collect())
 }

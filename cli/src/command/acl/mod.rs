@@ -9,7 +9,9 @@ use wire::pb;
 
 use self::args::{AclCommand, AclOperationArg, AclResourceType, AclSelectorArgs};
 use super::format_helpers::non_empty;
-use super::revocation_warning::{warn_about_remaining_grants, with_revocation_warning};
+use super::revocation_warning::{
+    acl_ref, warn_about_remaining_grants, with_owner_warning, with_revocation_warning,
+};
 use crate::context::CommandContext;
 use crate::error_hints;
 use crate::exit_codes::{CommandFailure, DENIED};
@@ -141,7 +143,9 @@ async fn remove(
     if rules.is_empty() {
         return context.show_empty(&RULES);
     }
-    let removed = change_acls(context, rules.clone(), true).await?.iter().map(row).collect();
+    let (resources, change) =
+        (rules.iter().cloned().map(acl_ref).collect(), Box::pin(change_acls(context, rules.clone(), true)));
+    let removed = with_owner_warning(context, resources, change).await?.iter().map(row).collect();
     warn_about_remaining_grants(context, rules).await;
     context.out.show(CommandOutput::list(&RULES, removed).note_if_empty("no matching ACLs"))
 }

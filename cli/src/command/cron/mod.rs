@@ -4,6 +4,7 @@ pub(crate) mod args;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
+use resources::model::ResourceKind;
 use serde_json::json;
 use wire::pb;
 
@@ -11,6 +12,7 @@ use self::args::{CronCommand, CronDefinitionArgs};
 use super::format_helpers::non_empty;
 use super::record_format::format_preview;
 use super::set_by::SetBy;
+use crate::command::revocation_warning::{resource_ref, with_owner_warning};
 use crate::context::CommandContext;
 use crate::exit_codes::CommandFailure;
 use crate::output::{CommandOutput, Row, kind};
@@ -106,8 +108,9 @@ pub(crate) async fn run(context: &CommandContext, command: CronCommand) -> Resul
         CronCommand::Delete { names, dry_run } => {
             let delete = async |name: &str| {
                 let request = pb::DeleteCronRequest { name: name.to_owned(), dry_run };
-                let mut row =
-                    row(&crons.delete_cron(context.log_request("Crons/DeleteCron", request)).await?);
+                let change = Box::pin(crons.delete_cron(context.log_request("Crons/DeleteCron", request)));
+                let deleted = Vec::from_iter((!dry_run).then(|| resource_ref(ResourceKind::Cron, name)));
+                let mut row = row(&with_owner_warning(context, deleted, change).await?);
                 row.add("deleted", json!(!dry_run));
                 Ok(row.with_cells(
                     &CRONS,

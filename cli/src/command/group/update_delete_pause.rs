@@ -1,5 +1,6 @@
 //! The `group update`, `group delete`, `group pause` and `group resume` commands.
 
+use resources::model::ResourceKind;
 use serde_json::json;
 use wire::pb;
 
@@ -8,6 +9,7 @@ use super::super::queue::output_format as queue;
 use super::args::QueueUpdateArgs;
 use super::group_kind_lookup::{GroupScope, reject_subscriptions};
 use super::output_format::{GROUPS, group_row};
+use crate::command::revocation_warning::{resource_ref, with_owner_warning};
 use crate::context::{CommandContext, millis};
 use crate::error_hints::shell_quote;
 use crate::exit_codes::CommandFailure;
@@ -64,7 +66,9 @@ pub(super) async fn delete(
     let delete = async |name: &str| {
         if by_mode.is_queue(name) {
             let request = pb::DeleteQueueRequest { name: name.to_owned(), dry_run };
-            queues.delete_queue(context.log_request("Queues/DeleteQueue", request)).await?;
+            let change = Box::pin(queues.delete_queue(context.log_request("Queues/DeleteQueue", request)));
+            let deleted = Vec::from_iter((!dry_run).then(|| resource_ref(ResourceKind::Queue, name)));
+            with_owner_warning(context, deleted, change).await?;
         } else {
             let request = pb::DeleteGroupRequest { group_id: name.to_owned(), dry_run };
             groups.delete_group(context.log_request("Groups/DeleteGroup", request)).await?;

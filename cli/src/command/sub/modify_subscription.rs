@@ -3,6 +3,7 @@
 use std::io::{self, Write};
 use std::time::Duration;
 
+use resources::model::ResourceKind;
 use serde_json::json;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
@@ -16,6 +17,7 @@ use super::args::{
 use super::output_format::{SUBSCRIPTIONS, changed_row};
 use super::webhook_headers;
 use crate::command::group::name_conflict;
+use crate::command::revocation_warning::{resource_ref, with_owner_warning};
 use crate::context::{CommandContext, millis};
 use crate::error_hints::shell_quote;
 use crate::exit_codes::CommandFailure;
@@ -92,11 +94,14 @@ pub(super) async fn update(
     if args.url.is_none() && args.to.is_none() {
         reject_plain_queue(context, &args.name).await?;
     }
+    let changes_endpoint = settings.push.is_some() && !args.dry_run;
+    let changed = Vec::from_iter(changes_endpoint.then(|| resource_ref(ResourceKind::Queue, &args.name)));
     let mut request = pb::PutQueueRequest::default();
     (request.name, request.exists, request.dry_run) = (args.name.clone(), true, args.dry_run);
     (request.settings, request.options) = (Some(settings), options);
     context.log_request("Queues/PutQueue", (redact_header_values(&request.settings), &request.options));
-    let details = Box::pin(context.client()?.queues().put_queue(request)).await?;
+    let queues = context.client()?.queues();
+    let details = with_owner_warning(context, changed, Box::pin(queues.put_queue(request))).await?;
     let (subscription, extended) = ExtendedQueueProperties::split(details);
     stderr_messages::warn(&subscription.warnings);
     warn_if_settings_ignored(&args.requests, &subscription);
@@ -225,6 +230,7 @@ pub(super) async fn rotate_secret(
         pb::RotateSecretRequest { name, overlap_ms: u64::try_from(overlap.as_millis()).unwrap_or(u64::MAX) };
     let queues = context.client()?.queues();
     let subscription = queues.rotate_secret(context.log_request("Queues/RotateSecret", request)).await?;
+    stderr_messages::warn(&subscription.warnings);
     show_secrets(context, &subscription, changed_row(&subscription))
 }
 
@@ -279,7 +285,9 @@ pub(super) async fn delete(
     let delete = async |name: &str| {
         reject_plain_queue(context, name).await?;
         let request = pb::DeleteQueueRequest { name: name.to_owned(), dry_run };
-        queues.delete_queue(context.log_request("Queues/DeleteQueue", request)).await?;
+        let change = Box::pin(queues.delete_queue(context.log_request("Queues/DeleteQueue", request)));
+        let deleted = Vec::from_iter((!dry_run).then(|| resource_ref(ResourceKind::Queue, name)));
+        with_owner_warning(context, deleted, change).await?;
         let state = if dry_run { "could be deleted" } else { "deleted" };
         let json = json!({ "group_id": name, "state": state, "deleted": !dry_run, "dry_run": dry_run });
         Ok(Row::from_json(&SUBSCRIPTIONS, json))

@@ -3,12 +3,16 @@
 pub(crate) mod args;
 mod password_input;
 
+use resources::model::ResourceKind;
 use serde_json::json;
 use wire::pb;
 
 use self::args::UserCommand;
 use super::format_helpers::nonzero_time;
-use super::revocation_warning::{remaining_access, warn_about_remaining_grants, with_revocation_warning};
+use super::revocation_warning::{
+    acl_ref, remaining_access, resource_ref, warn_about_remaining_grants, with_owner_warning,
+    with_revocation_warning,
+};
 use crate::command::acl::split_principals;
 use crate::context::CommandContext;
 use crate::error_hints::shell_quote;
@@ -50,7 +54,9 @@ pub(crate) async fn run(context: &CommandContext, command: UserCommand) -> Resul
             let request = pb::ChangePasswordRequest { name: name.clone(), password };
             // Callers who change their own password cannot ask afterwards.
             let remaining = remaining_access(context, &name).await;
-            with_revocation_warning(context, context.client()?.security().change_password(request)).await?;
+            let security = context.client()?.security();
+            let change = Box::pin(with_revocation_warning(context, security.change_password(request)));
+            with_owner_warning(context, vec![resource_ref(ResourceKind::User, &name)], change).await?;
             stderr_messages::warn(&remaining);
             stderr_messages::note(&format!(
                 "changed the password of {name}; sessions that used the old password have ended"
@@ -91,11 +97,9 @@ async fn update_roles(
     let previous = users.into_iter().filter(|user| user.name == name).flat_map(|user| user.roles);
     let removed =
         Vec::from_iter(previous.filter(|role| !roles.contains(role)).map(|role| format!("role:{role}")));
-    put_user(
-        context,
-        pb::PutUserRequest { name: name.to_owned(), password: String::new(), roles, exists: true },
-    )
-    .await?;
+    let request = pb::PutUserRequest { name: name.to_owned(), password: String::new(), roles, exists: true };
+    let change = Box::pin(put_user(context, request));
+    with_owner_warning(context, vec![resource_ref(ResourceKind::User, name)], change).await?;
     if removed.is_empty() {
         return Ok(());
     }
@@ -133,18 +137,22 @@ async fn delete(context: &CommandContext, names: &[String], yes: bool) -> Result
     let question = format!("delete {}, revoke their API tokens and end their sessions", names.join(", "));
     stderr_messages::confirm(&question, yes, "")?;
     let security = context.client()?.security();
-    let denials_of = async |name: &str| {
+    let acls_of = async |name: &str| {
         let mut acls = security.list_rules(pb::ListRulesRequest {}).await.ok()?.rules;
-        acls.retain(|acl| acl.deny && acl.who == name);
+        acls.retain(|acl| acl.who == name);
         Some(acls)
     };
     let delete = async |name: &str| {
-        let rules = denials_of(name).await.unwrap_or_default();
+        let (rules, grants): (Vec<_>, Vec<_>) =
+            acls_of(name).await.unwrap_or_default().into_iter().partition(|acl| acl.deny);
+        let deleted =
+            grants.into_iter().map(acl_ref).chain([resource_ref(ResourceKind::User, name)]).collect();
         let request = pb::DeleteUserRequest { name: name.to_owned() };
         let request = context.log_request("Security/DeleteUser", request);
-        with_revocation_warning(context, security.delete_user(request)).await?;
+        let change = Box::pin(with_revocation_warning(context, security.delete_user(request)));
+        with_owner_warning(context, deleted, change).await?;
         // Older brokers delete these with the user, although they may block a certificate.
-        if !rules.is_empty() && denials_of(name).await.is_some_and(|kept| kept.is_empty()) {
+        if !rules.is_empty() && acls_of(name).await.is_some_and(|kept| !kept.iter().any(|acl| acl.deny)) {
             security.change_rules(pb::ChangeRulesRequest { rules, remove: false }).await?;
         }
         stderr_messages::warn(&remaining_access(context, name).await);

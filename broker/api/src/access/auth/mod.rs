@@ -13,7 +13,7 @@ pub(crate) mod login_throttle;
 pub(crate) mod oidc_login;
 pub(crate) mod oidc_tokens;
 pub(crate) mod parsed_security_cache;
-mod remaining_access;
+pub(crate) mod remaining_access;
 pub(crate) mod scram_credentials;
 pub(crate) mod security_admin;
 pub(crate) mod sso_login;

@@ -129,7 +129,7 @@ fn format_acl(acl: &AclRule) -> String {
     format!("{} ({acl})", acl_id(acl)).replace('…', "...")
 }
 
-fn format_list(heading: &str, items: BTreeSet<String>) -> Option<String> {
+pub(crate) fn format_list(heading: &str, items: BTreeSet<String>) -> Option<String> {
     let more = (items.len() > MAX_NAMED).then(|| format!("and {} more", items.len() - MAX_NAMED));
     let named = Vec::from_iter(items.into_iter().take(MAX_NAMED).chain(more));
     (!named.is_empty()).then(|| format!("{heading}: {}", named.join(", ")))

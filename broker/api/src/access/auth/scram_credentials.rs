@@ -80,7 +80,11 @@ impl AccessLayer {
                 let keep_user = may_log_in || !user.roles.is_empty() || reserves_name;
                 Ok(keep_user.then_some(SecurityEntry::User(user)))
             };
+            let owners = self.owner_warning(&[crate::ClaimKind::User.named(&name)]);
             self.edit_security_entry(&user_path(&name), edit, &caller).await?;
+            if let Some(warning) = owners {
+                tracing::warn!(%warning, "a user's credentials were changed");
+            }
             if passwords.values().any(Option::is_none) {
                 self.log_remaining_access(&name, deadline);
             }

@@ -6,8 +6,8 @@ mod rate_input;
 mod webhook_status_documents;
 
 use api::{
-    DeleteQueueRequest, ListQueuesRequest, PartitionSeekResult, PauseQueueRequest, PutQueueRequest,
-    QueueDescription, SeekQueueRequest,
+    ClaimKind, DeleteQueueRequest, ListQueuesRequest, PartitionSeekResult, PauseQueueRequest,
+    PutQueueRequest, QueueDescription, SeekQueueRequest,
 };
 use futures::StreamExt as _;
 use http::StatusCode;
@@ -20,6 +20,7 @@ use wire::error_code::ErrorCode;
 use super::framework::argument_lookup;
 use super::framework::operation_definition::{BodySchema, JsonResponse, RestRequest, operations};
 use super::framework::query_params::{DRY_RUN, ParameterSpec};
+use super::framework::warning_header::warn;
 use crate::problem_json::{HttpProblem, ProblemDocument};
 use crate::response_struct_macro::document;
 
@@ -204,16 +205,21 @@ pub(crate) async fn update(
 ) -> Result<JsonResponse<QueueDocument>, HttpProblem> {
     let request = PutQueueRequest { name: resolve_name(&req).await?, ..request? };
     let dry_run = request.dry_run;
+    let changes_endpoint = request.update.push.is_some() && !dry_run;
+    let owners = req.api.access.owner_warning(&[ClaimKind::Queue.named(&request.name)]);
     let updated = req.api.queues.update_queue(&req.context, request).await?;
+    warn(owners.filter(|_| changes_endpoint));
     Ok(QueueDocument::from_change(&req, &updated, dry_run)?.into())
 }
 
 pub(crate) async fn delete(req: RestRequest) -> Result<JsonResponse<DeleteQueueResultDocument>, HttpProblem> {
     let (name, dry_run) = (resolve_name(&req).await?, req.query.flag("dry_run"));
+    let owners = req.api.access.owner_warning(&[ClaimKind::Queue.named(&name)]);
     req.api
         .queues
         .delete_queue(&req.context, DeleteQueueRequest { name: name.clone(), dry_run, if_unused: false })
         .await?;
+    warn(owners.filter(|_| !dry_run));
     Ok(DeleteQueueResultDocument { name, deleted: !dry_run }.into())
 }
 

@@ -60,7 +60,7 @@ document! {
         /// creates it.
         #[serde(skip_serializing_if = "Vec::is_empty")]
         secrets: Vec<String> = newest.map(|signing| signing.secret.0.clone()).into_iter().collect(),
-        /// Warnings from the broker after a create or update request.
+        /// Warnings from the broker after a create, update or rotate-secret request.
         #[serde(skip_serializing_if = "Vec::is_empty")]
         warnings: Vec<String> = found.warnings.clone(),
         /// True if this was a dry run and nothing was changed.
