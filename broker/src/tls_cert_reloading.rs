@@ -7,7 +7,7 @@ use anyhow::Result;
 use api::{Api, check_certificate_expiry};
 use engine::config::TlsConfig;
 use engine::runtime::{
-    BrokerTlsContext, Env, TaskInterval, TlsCertLoadError, TlsMode, TlsPemContents, TlsReloader,
+    BrokerTlsContext, Env, TaskInterval, TlsCertLoadError, TlsMode, TlsPemContents, TlsReloader, WideTrust,
     pem_allows_client_auth,
 };
 
@@ -56,12 +56,12 @@ pub fn load(config: &TlsConfig) -> Result<Option<Arc<BrokerTlsContext>>> {
     Ok(Some(Arc::new(BrokerTlsContext::new(config.mode, config.user_from, move || read_files(&paths))?)))
 }
 
-/// Spawns a task that reloads changed certificate files and warns about expiry, until the broker stops.
+/// Spawns a task that reloads changed certificate files and warns about their expiry and trust, until the broker stops.
 /// Existing connections are not affected by a reload.
 pub(crate) fn spawn_reloader(tls: Arc<BrokerTlsContext>, expects_peers: bool, api: &Api, env: &Env) {
     let reloader = TlsReloader::new(tls.clone(), env.net.clone(), expects_peers);
-    let mut last_warned = None;
-    let mut warn_about_expiry = move |api: &Api| {
+    let (mut last_warned, mut last_trust) = (None, None);
+    let mut log_warnings = move |api: &Api| {
         let expiry_problem = check_certificate_expiry(tls.expiry(), api.access.now_ms());
         // Warn once when the certificate is about to expire, and once when it has expired.
         if last_warned != expiry_problem.as_ref().map(|(health, _)| *health) {
@@ -72,8 +72,15 @@ pub(crate) fn spawn_reloader(tls: Arc<BrokerTlsContext>, expects_peers: bool, ap
             }
             last_warned = expiry_problem.map(|(health, _)| health);
         }
+        let trust = tls.wide_trust();
+        if last_trust != trust {
+            if let Some(trust) = &trust {
+                tracing::warn!("{trust}; {}", WideTrust::ADVICE);
+            }
+            last_trust = trust;
+        }
     };
-    warn_about_expiry(api);
+    log_warnings(api);
     let (tasks, interval) =
         (env.tasks.child("certificates"), TaskInterval::new(RELOAD_INTERVAL).cancel_safe());
     tasks.every(
@@ -81,7 +88,7 @@ pub(crate) fn spawn_reloader(tls: Arc<BrokerTlsContext>, expects_peers: bool, ap
         interval,
         (reloader, api.clone()),
         move |(reloader, api)| {
-            warn_about_expiry(api);
+            log_warnings(api);
             Box::pin(async move {
                 // A failure has its own health condition.
                 reloader.run_pass(api, &api.certificate_hosts()).await;

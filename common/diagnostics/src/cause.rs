@@ -137,6 +137,7 @@ causes! {
     ReplicaLimit: "replica-limit", Threatens, "A broker has reached at least 90% of its replica limit.";
     CertificateRejected: "certificate-rejected", Stops, "A broker rejects a client's TLS certificate.";
     CertificateOverprivileged: "certificate-overprivileged", Threatens, "A client uses a certificate that could also join the cluster as a broker.";
+    CertificateTrustTooWide: "certificate-trust-too-wide", Threatens, "`tls.ca` trusts other issuers besides the intermediate CA that issued a broker's certificate.";
 }
 
 /// How certain a cause is.

@@ -154,6 +154,8 @@ facts! {
         clock_off_ms: Option<i64>,
         /// When the broker's TLS certificate expires, as Unix time in milliseconds.
         certificate_ends_ms: Option<i64>,
+        /// Which other issuers the broker trusts besides its own, and the remedy.
+        wide_trust: Option<String>,
         /// Why the key source would not open the encrypted data directory at the next start.
         key_source_problem: Option<String>,
         /// Why the broker cannot use remote storage, if it cannot.

@@ -486,6 +486,11 @@
   facts:
     troubles: [{ error: certificate_rejected, kind: certificate, about: CN=shop, host: 10.0.0.7, times: 1, since_ms: 999000, last_ms: 999000, text: it expired }]
 
+- explain: cluster
+  expect: certificate-trust-too-wide
+  says: ["broker 2: tls.ca has a root"]
+  facts: { brokers: { 1: {}, 2: { wide_trust: tls.ca has a root } } }
+
 # A rejection is forgotten, but a certificate that can join remains a risk.
 - explain: cluster
   expect: certificate-overprivileged

@@ -55,7 +55,8 @@ pub use task_scope::{SchedulingGate, TaskScope};
 pub use tls::{
     AcceptedConnection, BrokerTlsContext, CertUserNameField, CertificateExpiry, CertificateLog,
     CertificateReport, CertificateSighting, CertificateUser, TlsCertLoadError, TlsMode, TlsPeerNetwork,
-    TlsPeers, TlsPemContents, TlsProblem, TlsReloader, connect_for_health_probe, pem_allows_client_auth,
+    TlsPeers, TlsPemContents, TlsProblem, TlsReloader, WideTrust, connect_for_health_probe,
+    pem_allows_client_auth,
 };
 pub use wall_clock::Clock;
 pub use worker_standby::WorkerStandbys;

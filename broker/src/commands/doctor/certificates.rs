@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use broker::config::{BrokerConfig, TlsConfig};
 use broker::tls_cert_reloading;
-use engine::runtime::{Clock, TlsMode};
+use engine::runtime::{Clock, TlsMode, WideTrust};
 use x509_parser::pem::Pem;
 
 use super::finding::{Finding, ok, problem, warning};
@@ -66,6 +66,7 @@ fn check_files(config: &TlsConfig, has_peers: bool) -> Vec<Finding> {
     };
     let advice = "use a valid certificate for server and client authentication from a CA in tls.ca";
     let untrusted = tls.trust_problem().filter(|_| has_peers).map(|message| problem(message, advice));
+    let wide_trust = tls.wide_trust().map(|trust| warning(trust.to_string(), WideTrust::ADVICE));
     let now = Clock::system().now_ms() / 1_000;
     let files = [
         ("tls.cert", &config.cert, RENEW_ADVICE),
@@ -77,7 +78,12 @@ fn check_files(config: &TlsConfig, has_peers: bool) -> Vec<Finding> {
         files.into_iter().filter_map(|(key, file, advice)| check_file_validity(key, file, now, advice));
     let exposed_keys =
         [&config.key, &config.clients_key].into_iter().filter_map(|file| check_key_permissions(file));
-    validities.chain(untrusted).chain(check_separate_trust(config)).chain(exposed_keys).collect()
+    validities
+        .chain(untrusted)
+        .chain(wide_trust)
+        .chain(check_separate_trust(config))
+        .chain(exposed_keys)
+        .collect()
 }
 
 /// Warns if `tls.ca` contains a CA of `tls.clients_ca` or its issuer, which defeats the separation.

@@ -35,6 +35,7 @@ pub(super) fn diagnose(facts: &Facts, id: u32) -> RuleFindings {
     let ids = BTreeSet::from([id]);
     let mut findings = diagnose_selected(facts, &ids);
     findings.causes.extend(tiered_storage::broker_cause(facts, &ids));
+    findings.causes.extend(wide_trust(id, broker));
     if broker.presence == BrokerLiveness::Down {
         return outage::diagnose_cluster(facts).merge(findings);
     }
@@ -46,7 +47,9 @@ pub(super) fn diagnose(facts: &Facts, id: u32) -> RuleFindings {
 }
 
 pub(super) fn diagnose_all(facts: &Facts) -> RuleFindings {
-    diagnose_selected(facts, &facts.brokers.keys().copied().collect())
+    let mut findings = diagnose_selected(facts, &facts.brokers.keys().copied().collect());
+    findings.causes.extend(facts.brokers.iter().filter_map(|(id, broker)| wide_trust(*id, broker)));
+    findings
 }
 
 pub(super) fn diagnose_selected(facts: &Facts, ids: &BTreeSet<u32>) -> RuleFindings {
@@ -253,6 +256,11 @@ fn certificate_expiry(facts: &Facts, id: u32, broker: &Broker) -> Option<Cause> 
             .with_since((remaining <= 0).then_some(expires_ms))
             .with_impact(impact),
     )
+}
+
+/// Not a cause for the broker's topics and groups, because it does not affect how they work.
+fn wide_trust(id: u32, broker: &Broker) -> Option<Cause> {
+    Some(Cause::new(Code::CertificateTrustTooWide, format!("broker {id}: {}", broker.wide_trust.as_ref()?)))
 }
 
 fn load_imbalance(facts: &Facts, id: u32, broker: &Broker) -> Option<Cause> {

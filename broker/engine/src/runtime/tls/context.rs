@@ -23,6 +23,7 @@ use super::peer_trust::{CertificateReport, PeerCertificates};
 use super::verifiers::{
     BrokerCertVerifier, capture_certificate, describe_rejection, parse_x509, verify_server_chain,
 };
+use super::wide_trust::WideTrust;
 use crate::runtime::distinguished_name::{common_name, format_distinguished_name};
 use crate::runtime::net::BoxStream;
 
@@ -142,6 +143,11 @@ impl BrokerTlsContext {
     /// Says why brokers with the same `tls.ca` would reject the certificate in use.
     pub fn trust_problem(&self) -> Option<String> {
         self.loaded.load().trust_problem()
+    }
+
+    /// Returns the CA above the issuer of the certificate in use, if `tls.ca` has one.
+    pub fn wide_trust(&self) -> Option<WideTrust> {
+        self.loaded.load().wide_trust.clone()
     }
 
     /// Describes the mismatch if clients would reject the certificate in use for each of `hosts`.

@@ -2,7 +2,6 @@
 
 use std::fmt;
 use std::sync::Arc;
-use std::time::Duration;
 
 use tokio_rustls::rustls::client::verify_server_name;
 use tokio_rustls::rustls::crypto::aws_lc_rs::default_provider;
@@ -12,7 +11,10 @@ use tokio_rustls::rustls::server::{ClientCertVerifierBuilder, ParsedCertificate,
 use tokio_rustls::rustls::{ClientConfig, Error, RootCertStore, ServerConfig};
 
 use super::peer_trust::PeerCertificates;
-use super::verifiers::{BrokerCertVerifier, CapturingVerifier, parse_x509, verify_server_chain};
+use super::verifiers::{
+    BrokerCertVerifier, CapturingVerifier, parse_x509, root_store, start_of_validity, verify_server_chain,
+};
+use super::wide_trust::WideTrust;
 
 /// The ALPN protocol name for inter-broker connections.
 pub(super) const PEER_ALPN: &str = "altair-peer";
@@ -122,21 +124,12 @@ impl Validity {
     }
 }
 
-fn root_store<'a>(
-    authorities: impl IntoIterator<Item = &'a CertificateDer<'static>>,
-) -> Result<Arc<RootCertStore>, Error> {
-    let mut roots = RootCertStore::empty();
-    authorities.into_iter().try_for_each(|authority| roots.add(authority.clone()))?;
-    Ok(Arc::new(roots))
-}
-
 /// Returns the CA that issued a chain, even an expired chain. Of a renewed CA, returns the version that lasts longest.
 fn find_issuer<'a>(
     chain: &[CertificateDer<'_>],
     authorities: &'a [CertificateDer<'static>],
 ) -> Option<&'a CertificateDer<'static>> {
-    let starts = chain.iter().filter_map(|der| Some(parse_x509(der)?.validity().not_before.timestamp()));
-    let start = UnixTime::since_unix_epoch(Duration::from_secs(starts.max()?.try_into().ok()?));
+    let start = start_of_validity(chain)?;
     authorities
         .iter()
         .filter(|ca| root_store([*ca]).and_then(|roots| verify_server_chain(chain, &roots, start)).is_ok())
@@ -155,6 +148,7 @@ pub(super) struct TlsCredentials {
     pub(super) issuer: Arc<RootCertStore>,
     pub(super) certificates: PeerCertificates,
     pub(super) expiry: CertificateExpiry,
+    pub(super) wide_trust: Option<WideTrust>,
     /// The certificate that clients see.
     client_facing: CertificateDer<'static>,
     /// Omits intermediates, because a chain can carry an expired one that no verifier needs.
@@ -204,6 +198,7 @@ impl TlsCredentials {
         let to_bytes = |list: &[CertificateDer<'_>]| list.iter().map(|der| der.to_vec()).collect();
         Ok(Self {
             files,
+            wide_trust: WideTrust::find(&chain, &authorities),
             issuer: root_store(find_issuer(&chain, &authorities))?,
             certificates: PeerCertificates { chain: to_bytes(&chain), authorities: to_bytes(&authorities) },
             client_facing: client_facing.0[0].clone(),

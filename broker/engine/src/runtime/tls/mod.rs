@@ -13,6 +13,7 @@ mod peer_network;
 mod peer_trust;
 mod reloader;
 mod verifiers;
+mod wide_trust;
 
 pub use certificate_log::{CertificateLog, CertificateSighting};
 pub use context::{
@@ -23,3 +24,4 @@ pub use credentials::{CertificateExpiry, TlsCertLoadError, TlsPemContents, pem_a
 pub use peer_network::TlsPeerNetwork;
 pub use peer_trust::CertificateReport;
 pub use reloader::{TlsPeers, TlsReloader};
+pub use wide_trust::WideTrust;

@@ -29,6 +29,20 @@ fn algorithms() -> WebPkiSupportedAlgorithms {
     default_provider().signature_verification_algorithms
 }
 
+pub(super) fn root_store<'a>(
+    authorities: impl IntoIterator<Item = &'a CertificateDer<'static>>,
+) -> Result<Arc<RootCertStore>, Error> {
+    let mut roots = RootCertStore::empty();
+    authorities.into_iter().try_for_each(|authority| roots.add(authority.clone()))?;
+    Ok(Arc::new(roots))
+}
+
+/// Returns the time at which the last certificate of a chain becomes valid.
+pub(super) fn start_of_validity(chain: &[CertificateDer<'_>]) -> Option<UnixTime> {
+    let starts = chain.iter().filter_map(|der| Some(parse_x509(der)?.validity().not_before.timestamp()));
+    Some(UnixTime::since_unix_epoch(Duration::from_secs(starts.max()?.try_into().ok()?)))
+}
+
 /// Verifies a chain for server authentication, ignoring host names.
 pub(super) fn verify_server_chain(
     chain: &[CertificateDer<'_>],

@@ -12,7 +12,7 @@ use disk::FreeSpaceReserve;
 use engine::metadata::image::MetadataImage;
 use engine::partition::{FetchClientStats, Isolation, Replica};
 use engine::raft::ClockUncertainty;
-use engine::runtime::{CertificateLog, CertificateSighting};
+use engine::runtime::{CertificateLog, CertificateSighting, WideTrust};
 use engine::transaction::INTERNAL_ID_PREFIX;
 use futures::StreamExt as _;
 use futures::future::{OptionFuture, join_all};
@@ -143,6 +143,7 @@ impl Api {
         let (disk, round_trips_us) = tokio::join!(self.disk_facts(), self.ping_all());
         // The health condition reports the CA, for which a renewal of the certificate would not help.
         let expiry = parts.tls.as_ref().map(|tls| tls.expiry()).filter(|expiry| expiry.setting != "tls.ca");
+        let wide_trust = parts.tls.as_ref().and_then(|tls| tls.wide_trust());
         let replica_usage = self.replica_usage();
         Broker {
             disk,
@@ -155,6 +156,7 @@ impl Api {
             }),
             round_trips_us,
             certificate_ends_ms: expiry.map(|expiry| expiry.time_ms),
+            wide_trust: wide_trust.map(|trust| format!("{trust}; {}", WideTrust::ADVICE)),
             bytes_in: Some(self.0.traffic.bytes_in_last_minute()),
             replicas_near_limit: self.replicas_near_limit(replica_usage),
             kept_deleted_replicas: replica_usage.kept,

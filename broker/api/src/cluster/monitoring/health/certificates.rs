@@ -1,7 +1,7 @@
 //! Health check for the broker's TLS certificates.
 
 use diagnostics::{Code, ConditionScope, HealthCondition, HealthLevel};
-use engine::runtime::{BrokerTlsContext, CertificateExpiry, TlsProblem};
+use engine::runtime::{BrokerTlsContext, CertificateExpiry, TlsProblem, WideTrust};
 use serde_json::json;
 
 use crate::cluster::monitoring::health::component_status::{ComponentHealth, format_timestamp};
@@ -47,6 +47,17 @@ pub(super) fn certificate_health(
         }))
         .report(problem.map(problem_condition))
         .report(missing_host_condition(tls, hosts))
+        .report(tls.wide_trust().as_ref().map(wide_trust_condition))
+}
+
+/// Degrades neither the broker nor the cluster, because an operator may intend this trust, and no restart changes it.
+/// `explain` gets it from the broker's facts.
+fn wide_trust_condition(trust: &WideTrust) -> HealthCondition {
+    let message =
+        format!("tls.cert reaches a CA in tls.ca only through an intermediate; {}", WideTrust::ADVICE);
+    HealthCondition::new(Code::CertificateTrustTooWide, HealthLevel::Healthy, message)
+        .with_scope(ConditionScope::Local)
+        .with_error(&trust.to_string())
 }
 
 /// Only a warning, because some clients do not verify host names. One valid host is enough, because a public CA cannot
