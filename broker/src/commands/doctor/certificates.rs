@@ -112,16 +112,24 @@ fn check_file_validity(key: &str, file: &str, now: i64, advice: &str) -> Option<
         Some((validity.not_after.timestamp(), validity.not_before.timestamp()))
     });
     let (not_after, not_before) = validities.min()?;
-    Some(check_validity(&format!("{file} ({key})"), not_before, not_after, now, advice))
+    // The TLS library does not check the dates of a trusted CA.
+    let effect = match key {
+        "tls.clients_ca" => "its certificates are accepted until they expire",
+        _ => "TLS connections will fail",
+    };
+    Some(check_validity(&format!("{file} ({key})"), (not_before, not_after), now, effect, advice))
 }
 
-fn check_validity(name: &str, not_before: i64, not_after: i64, now: i64, advice: &str) -> Finding {
+fn check_validity(
+    name: &str,
+    (not_before, not_after): (i64, i64),
+    now: i64,
+    effect: &str,
+    advice: &str,
+) -> Finding {
     let days = |seconds: i64| u64::try_from(seconds).unwrap_or(0) / SECONDS_PER_DAY;
     if not_after <= now {
-        problem(
-            format!("{name} expired {} days ago: TLS connections will fail", days(now - not_after)),
-            advice,
-        )
+        problem(format!("{name} expired {} days ago: {effect}", days(now - not_after)), advice)
     } else if not_before > now {
         let message = format!("{name} is not valid yet according to this machine's clock");
         problem(message, "check the clocks of this machine and of the machine that issued the certificate")
@@ -151,7 +159,7 @@ mod tests {
     fn certificate_is_reported_before_it_expires() {
         let day = i64::try_from(SECONDS_PER_DAY).unwrap();
         let state =
-            |not_before, not_after| check_validity("a", not_before, not_after, 100 * day, "").severity;
+            |not_before, not_after| check_validity("a", (not_before, not_after), 100 * day, "", "").severity;
         assert_eq!((state(0, 200 * day), state(0, 110 * day)), (Severity::Ok, Severity::Warning));
         assert_eq!(
             (state(0, 100 * day), state(101 * day, 900 * day)),
