@@ -222,15 +222,32 @@ pub struct RequestBody {
     remaining: u64,
     /// The deadline for receiving the complete body.
     deadline: Option<Instant>,
+    has_discarded_fields: bool,
 }
 
 impl RequestBody {
     pub(super) fn new(incoming: Incoming, max_bytes: u64) -> Self {
-        Self { incoming: Some(incoming), max_bytes, remaining: max_bytes, deadline: None }
+        Self {
+            incoming: Some(incoming),
+            max_bytes,
+            remaining: max_bytes,
+            deadline: None,
+            has_discarded_fields: false,
+        }
     }
 
-    pub(super) fn empty() -> Self {
-        Self { incoming: None, max_bytes: 0, remaining: 0, deadline: None }
+    /// Reads the body of a route that accepts none. The body is empty afterwards.
+    pub(super) async fn discard(&mut self) -> Result<(), RequestBodyReadError> {
+        while let Some(chunk) = self.next().await? {
+            self.has_discarded_fields |= chunk.iter().any(|byte| matches!(byte, b':' | b'='));
+        }
+        self.incoming = None;
+        Ok(())
+    }
+
+    /// Returns true if a discarded body had fields of JSON or of a form, unlike a placeholder such as `{}` or `null`.
+    pub(crate) fn has_discarded_fields(&self) -> bool {
+        self.has_discarded_fields
     }
 
     /// Sets a deadline for the complete body. Without one, the body may take any time as long as it makes

@@ -180,14 +180,17 @@ async fn dispatch(
                 return RequestBodyReadError::TooLong(route.max_body_bytes).to_response();
             }
             RequestBody::new(body, route.max_body_bytes)
-        } else if let Some(rejection) = discard_body(body).await {
-            return rejection;
         } else {
-            RequestBody::empty()
+            let mut body = RequestBody::new(body, MAX_DISCARDED_BODY_BYTES);
+            if let Some(rejection) = discard_body(&mut body).await {
+                return rejection;
+            }
+            body
         };
         return (route.handler)(HttpRequest { head, body, path_params: parameters, connection }).await;
     }
-    if let Some(rejection) = discard_body(body).await {
+    let mut body = RequestBody::new(body, MAX_DISCARDED_BODY_BYTES);
+    if let Some(rejection) = discard_body(&mut body).await {
         return rejection;
     }
     let is_options = head.method == Method::OPTIONS;
@@ -227,22 +230,15 @@ fn has_undecodable_key(path: &str) -> bool {
 
 /// Reads and discards an unexpected body. Returns an error response if the body is too large or cannot be
 /// read in time.
-async fn discard_body(body: Incoming) -> Option<HttpResponse> {
-    let mut body = RequestBody::new(body, MAX_DISCARDED_BODY_BYTES);
+async fn discard_body(body: &mut RequestBody) -> Option<HttpResponse> {
     body.set_deadline(Instant::now() + DISCARD_BODY_TIMEOUT);
-    loop {
-        match body.next().await {
-            Ok(Some(_)) => {}
-            Ok(None) => return None,
-            Err(RequestBodyReadError::TooLong(_)) => {
-                return Some(with_connection_close(http_error_response(
-                    StatusCode::PAYLOAD_TOO_LARGE,
-                    "this endpoint does not accept a request body",
-                )));
-            }
-            Err(error) => return Some(error.to_response()),
-        }
-    }
+    Some(match body.discard().await.err()? {
+        RequestBodyReadError::TooLong(_) => with_connection_close(http_error_response(
+            StatusCode::PAYLOAD_TOO_LARGE,
+            "this endpoint does not accept a request body",
+        )),
+        error => error.to_response(),
+    })
 }
 
 /// Formats the methods as the value of an `Allow` header.

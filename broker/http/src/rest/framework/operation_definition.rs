@@ -317,6 +317,7 @@ async fn serve(
     };
     let checked = csrf::check(&http_request.head)
         .and_then(|()| check_encoding(&http_request.head.headers))
+        .and_then(|()| check_discarded_body(&http_request, query_params))
         .and_then(|()| ValidatedQueryParams::parse(http_request.head.uri.query(), query_params));
     let query = match checked {
         Ok(query) => query,
@@ -347,6 +348,21 @@ async fn serve(
         handler(req).await.unwrap_or_else(|problem| problem.to_response())
     })
     .await
+}
+
+/// Rejects fields in the body of an operation that has none, because ignoring one such as `dry_run` can do harm.
+fn check_discarded_body(request: &HttpRequest, query_params: &[ParameterSpec]) -> Result<(), HttpProblem> {
+    if !request.body.has_discarded_fields() {
+        return Ok(());
+    }
+    let names = query_params.iter().map(|parameter| parameter.name);
+    let names = Vec::from_iter(names.filter(|name| *name != ParameterSpec::IGNORE_OTHERS.name)).join(", ");
+    let hint = if names.is_empty() {
+        "remove the body".to_owned()
+    } else {
+        format!("remove the body, and use these query parameters instead: {names}")
+    };
+    Err(HttpProblem::invalid("this operation accepts no fields in the request body", hint))
 }
 
 /// Rejects a compressed body, which would otherwise be mistaken for its decoded content (RFC 9110, section
