@@ -59,6 +59,7 @@ tls:
   # server and client authentication.
   secret: ""
   # Name of a Secret whose ca.crt replaces that of the brokers' certificate. It can hold several CAs. Requires TLS.
+  # If the issuer is an intermediate CA, put it there. Otherwise brokers trust every issuer below the same root.
   caSecret: ""
   # Name of a Secret whose ca.crt is trusted for client certificates, but not for brokers. Requires TLS.
   clientsCaSecret: ""

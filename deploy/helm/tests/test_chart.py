@@ -33,6 +33,18 @@ def extract_previous_chart():
     return "deploy/helm/altair"
 
 
+def create_certificate(name: str, issuer: str = "", hosts: str = "") -> None:
+    """Creates a CA or, with `hosts`, a certificate followed by its issuer, as cert-manager does."""
+    command = (
+        "openssl req -x509 -config /dev/null -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 90"
+    )
+    command += f" -subj /CN={name} -keyout {name}.key -out {name}.crt"
+    command += f" -CA {issuer}.crt -CAkey {issuer}.key" if issuer else ""
+    run(command, "-addext", f"subjectAltName={hosts}" if hosts else "basicConstraints=critical,CA:TRUE")
+    if hosts:
+        Path(f"{name}.crt").write_text(Path(f"{name}.crt").read_text() + Path(f"{issuer}.crt").read_text())
+
+
 def setUpModule():
     directory = tempfile.TemporaryDirectory()
     unittest.addModuleCleanup(directory.cleanup)
@@ -246,6 +258,27 @@ class Clients(ChartTest):
         release.upgrade("--reuse-values", "--set=tls.secret=new")
         self.start_pods(release, [old_pod])
         self.check_clients(release, "192.0.2.11:30011", "192.0.2.11:30041", secured=True, ca_secret="trusted")
+
+    def test_ca_secret_with_the_intermediate_excludes_other_issuers_of_its_root(self):
+        hosts = (
+            "DNS:*.altair-peers.issuer.svc,DNS:altair.issuer.svc,IP:192.0.2.11,IP:192.0.2.12,IP:192.0.2.13"
+        )
+        create_certificate("root")
+        for issuer, name in [("only-altair", "broker"), ("other-team", "admin")]:
+            create_certificate(issuer, "root")
+            create_certificate(name, issuer, hosts)
+        release = self.install("issuer", SWITCHES, self.TOPIC, "--set=tls.secret=issued,tls.caSecret=issuer")
+        issued = "--from-file=tls.crt=broker.crt,tls.key=broker.key,ca.crt=root.crt"
+        release.kubectl(f"create secret generic issued {issued}")
+        release.kubectl("create secret generic issuer --from-file=ca.crt=only-altair.crt")
+        self.start_pods(release, [])
+        self.check_clients(release, "192.0.2.11:30011", "192.0.2.11:30041", secured=True, ca_secret="issued")
+        request = "curl -sS --cacert root.crt --cert admin.crt --key admin.key"
+        request += (
+            " --resolve altair.issuer.svc:8080:10.244.1.2 https://altair.issuer.svc:8080/api/v1/session"
+        )
+        with self.assertRaisesRegex(AssertionError, "unknown ca|reset by peer|Broken pipe"):
+            run(request)
 
     def start(self, namespace, *args):
         return self.start_pods(self.install(namespace, *args), [])
