@@ -150,15 +150,12 @@ impl AccessLayer {
                 error.reason("changing the owner of a resource requires the permission to delete it")
             })?;
         }
-        if dry_run {
-            return Ok(AdmittedRequestAudit { change: None, ..audit });
-        }
         let mut names = vec![format!("owner {}", batch.owner)];
         names.extend(batch.resources.iter().take(AUDITED_RESOURCES_MAX).map(ToString::to_string));
         if batch.resources.len() > AUDITED_RESOURCES_MAX {
             names.push(format!("and {} more", batch.resources.len() - AUDITED_RESOURCES_MAX));
         }
-        Ok(audit.with_resources(self, names))
+        Ok(audit.unless_dry_run(dry_run).with_resources(self, names))
     }
 }
 

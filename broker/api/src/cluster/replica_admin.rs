@@ -289,7 +289,9 @@ impl Api {
     ) -> BoxFuture<'_, Result<PartitionLeader, ApiError>> {
         let deadline = context.deadline;
         self.access.run_admitted(
-            self.access.admit(context, Operation::TransferLeader, &[CLUSTER_RESOURCE]),
+            self.access
+                .admit(context, Operation::TransferLeader, &[CLUSTER_RESOURCE])
+                .map(|audit| audit.with_detail(request.topic_partition.to_string())),
             async move {
                 let image = self.access.deps().metadata.image();
                 let (topic, partition, _) = resolve_transfer_target(&image, &request)?;

@@ -52,7 +52,10 @@ impl Api {
         partition: TopicPartition,
         gap: Option<u64>,
     ) -> BoxFuture<'_, Result<Range<Offset>, ApiError>> {
-        let admitted = self.access.admit(context, Operation::SkipOffsets, &[CLUSTER_RESOURCE]);
+        let admitted = self
+            .access
+            .admit(context, Operation::SkipOffsets, &[CLUSTER_RESOURCE])
+            .map(|audit| audit.with_detail(partition.to_string()));
         self.access.run_admitted(admitted, async move {
             let image = self.access.deps().metadata.image();
             if image.feature_level < feature_level::OFFSET_GAPS {

@@ -86,7 +86,9 @@ impl Api {
     ) -> BoxFuture<'_, Result<Option<PartitionRecoveryOutcome>, ApiError>> {
         let deadline = context.deadline;
         self.access.run_admitted(
-            self.access.admit(context, Operation::RecoverPartition, &[CLUSTER_RESOURCE]),
+            self.access.admit(context, Operation::RecoverPartition, &[CLUSTER_RESOURCE]).map(|audit| {
+                audit.unless_dry_run(request.dry_run).with_detail(request.topic_partition.to_string())
+            }),
             async move {
                 let RecoverPartitionRequest { topic_partition, accepts_loss, dry_run, if_needed, gap } =
                     request;
@@ -177,7 +179,9 @@ impl Api {
         request: RecoverClusterRequest,
     ) -> BoxFuture<'_, Result<QuorumRecoveryReport, ApiError>> {
         self.access.run_admitted(
-            self.access.admit(context, Operation::RecoverCluster, &[CLUSTER_RESOURCE]),
+            self.access
+                .admit(context, Operation::RecoverCluster, &[CLUSTER_RESOURCE])
+                .map(|audit| audit.unless_dry_run(request.dry_run)),
             async move {
                 let metadata = &self.access.deps().metadata;
                 let plan = metadata.plan_recovery().await?;

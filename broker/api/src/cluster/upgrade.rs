@@ -114,24 +114,28 @@ impl AccessLayer {
         dry_run: bool,
     ) -> BoxFuture<'_, Result<FeatureLevelChange, ApiError>> {
         let deadline = context.deadline;
-        self.run_admitted(self.admit(context, Operation::FinalizeUpgrade, &[CLUSTER_RESOURCE]), async move {
-            let before = self.deps().metadata.image().feature_level;
-            let after = self.level_to_finalize()?;
-            if after > before && !dry_run {
-                if (feature_level::SECURITY..feature_level::PER_USER_IDEMPOTENCY).contains(&before)
-                    && after >= feature_level::PER_USER_IDEMPOTENCY
-                {
-                    let since = put_entry(
-                        PER_USER_KEYS_PATH.to_owned(),
-                        &SecurityEntry::PerUserKeysSince(self.now_ms()),
-                        SecurityEntryPrecondition::Any,
-                    );
-                    self.propose_metadata(Command::UpdateSecurity(vec![since]), deadline).await?;
+        self.run_admitted(
+            self.admit(context, Operation::FinalizeUpgrade, &[CLUSTER_RESOURCE])
+                .map(|audit| audit.unless_dry_run(dry_run)),
+            async move {
+                let before = self.deps().metadata.image().feature_level;
+                let after = self.level_to_finalize()?;
+                if after > before && !dry_run {
+                    if (feature_level::SECURITY..feature_level::PER_USER_IDEMPOTENCY).contains(&before)
+                        && after >= feature_level::PER_USER_IDEMPOTENCY
+                    {
+                        let since = put_entry(
+                            PER_USER_KEYS_PATH.to_owned(),
+                            &SecurityEntry::PerUserKeysSince(self.now_ms()),
+                            SecurityEntryPrecondition::Any,
+                        );
+                        self.propose_metadata(Command::UpdateSecurity(vec![since]), deadline).await?;
+                    }
+                    self.propose_metadata(Command::RaiseLevel { level: after }, deadline).await?;
                 }
-                self.propose_metadata(Command::RaiseLevel { level: after }, deadline).await?;
-            }
-            Ok(FeatureLevelChange { before, after })
-        })
+                Ok(FeatureLevelChange { before, after })
+            },
+        )
     }
 
     /// Fails with `message` unless the cluster's feature level is at least `level`.

@@ -38,7 +38,9 @@ impl ConsumerGroupLayer {
     ) -> BoxFuture<'_, Result<(), ApiError>> {
         let deadline = context.deadline;
         self.access.run_admitted(
-            self.access.admit(context, Operation::DeleteGroup, &[&request.group]),
+            self.access
+                .admit(context, Operation::DeleteGroup, &[&request.group])
+                .map(|audit| audit.unless_dry_run(request.dry_run)),
             async move {
                 let group = validate::parse_group_id(&request.group)?;
                 if request.dry_run {

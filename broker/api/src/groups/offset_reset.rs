@@ -86,7 +86,10 @@ impl ConsumerGroupLayer {
         request: ResetOffsetsRequest,
     ) -> BoxFuture<'_, Result<Vec<PartitionResetResult>, ApiError>> {
         let (deadline, context) = (context.deadline, context.clone());
-        let admitted = self.access.admit(&context, Operation::ResetOffsets, &[&request.group]);
+        let admitted = self
+            .access
+            .admit(&context, Operation::ResetOffsets, &[&request.group])
+            .map(|audit| audit.unless_dry_run(request.dry_run));
         let topics: Vec<&str> = request.scope.iter().map(|selection| selection.topic.as_str()).collect();
         let authorized =
             self.access.check_permission(&context, (AclOperation::Describe, ResourceKind::Topic), &topics);

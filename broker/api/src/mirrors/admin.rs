@@ -367,7 +367,7 @@ impl MirrorLayer {
         admitted: Result<AdmittedRequestAudit, ApiError>,
         name: &str,
     ) -> Result<AdmittedRequestAudit, ApiError> {
-        admitted.map(|audit| audit.with_resources(&self.access, [format!("mirror/{}", truncate_name(name))]))
+        admitted.map(|audit| audit.with_resources(&self.access, [format!("mirror/{name}")]))
     }
 
     /// Runs an operator's request, and converts `Conflict` to `MirrorConflict`. Clients retry a `Conflict`,

@@ -198,7 +198,9 @@ impl QueueLayer {
     ) -> BoxFuture<'_, Result<(), ApiError>> {
         let (deadline, owner) = (context.deadline, context.required_owner.clone());
         self.access.run_admitted(
-            self.access.admit(context, Operation::DeleteQueue, &[&request.name]),
+            self.access
+                .admit(context, Operation::DeleteQueue, &[&request.name])
+                .map(|audit| audit.unless_dry_run(request.dry_run)),
             async move {
                 let queue = self.find_user_queue(&request.name, deadline).await?;
                 self.access.check_owner(owner.as_deref(), &ClaimKind::Queue.named(&request.name))?;

@@ -66,7 +66,9 @@ impl QueueLayer {
     ) -> BoxFuture<'_, Result<Vec<PartitionSeekResult>, ApiError>> {
         let deadline = context.deadline;
         self.access.run_admitted(
-            self.access.admit(context, Operation::SeekQueue, &[&request.name]),
+            self.access
+                .admit(context, Operation::SeekQueue, &[&request.name])
+                .map(|audit| audit.unless_dry_run(request.dry_run)),
             async move {
                 let queue = self.find_user_queue(&request.name, deadline).await?;
                 let image = self.access.deps().metadata.image();

@@ -21,7 +21,7 @@ use wire::ids::GroupId;
 
 use crate::access::AccessLayer;
 use crate::access::audit::pending_entries::{
-    AdmittedRequestAudit, AuditActor, AuditEntry, AuditOutcome, ChangeToAudit,
+    AdmittedRequestAudit, AuditActor, AuditEntry, AuditOutcome, ChangeReporter, ChangeToAudit,
 };
 use crate::{Operation, Principal, RequestContext};
 
@@ -29,6 +29,9 @@ use crate::{Operation, Principal, RequestContext};
 const AUDIT_WRITE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The invalid topic name with which the SDK requests metadata for no topics.
 const NO_TOPIC: &str = ".";
+/// The names of an entry are cut to these sizes, each and in total, so that the entry always fits into a record.
+const NAME_BYTES_MAX: usize = 640;
+const ALL_NAMES_BYTES_MAX: usize = 512 << 10;
 
 impl AdmittedRequestAudit {
     /// Sets the resource names to audit, for changes where they differ from the names that were authorized.
@@ -43,6 +46,52 @@ impl AdmittedRequestAudit {
         }
         self
     }
+
+    /// Adds a name, such as a partition, after the name that was authorized.
+    pub(crate) fn with_detail(mut self, detail: String) -> Self {
+        if let Some(change) = &mut self.change {
+            change.names.push(detail);
+        }
+        self
+    }
+
+    /// Lets the operation complete the entry through `reporter`.
+    pub(crate) fn with_reporter(mut self, reporter: &ChangeReporter) -> Self {
+        if let Some(change) = &mut self.change {
+            change.report = reporter.clone();
+        }
+        self
+    }
+
+    /// A dry run changes nothing, so it has no entry.
+    pub(crate) fn unless_dry_run(self, dry_run: bool) -> Self {
+        Self { change: self.change.filter(|_| !dry_run), ..self }
+    }
+}
+
+/// Cuts the names of an entry. A last name counts those that do not fit.
+fn cut_names(names: &[impl AsRef<str>]) -> Vec<String> {
+    let (mut kept, mut bytes) = (Vec::new(), 0);
+    for name in names.iter().map(AsRef::<str>::as_ref) {
+        let name = &name[..name.floor_char_boundary(NAME_BYTES_MAX)];
+        // Even an empty name takes two quotes and a comma.
+        bytes += name.len() + 3;
+        if bytes > ALL_NAMES_BYTES_MAX {
+            kept.push(format!("and {} more", names.len() - kept.len()));
+            break;
+        }
+        kept.push(name.to_owned());
+    }
+    kept
+}
+
+fn outcome_of(error: Option<&ApiError>) -> AuditOutcome {
+    match error.map(|error| error.code) {
+        None => AuditOutcome::Done,
+        Some(ErrorCode::Denied | ErrorCode::LoginRequired | ErrorCode::LoginExpired) => AuditOutcome::Refused,
+        Some(code) if code.definite() => AuditOutcome::Failed,
+        Some(_) => AuditOutcome::Unknown,
+    }
 }
 
 /// Guards a change in progress. If the request is cancelled, dropping the guard audits the outcome as
@@ -55,7 +104,7 @@ struct InFlightChangeAuditGuard<'a> {
 impl Drop for InFlightChangeAuditGuard<'_> {
     fn drop(&mut self) {
         if let Some(change) = self.change.take() {
-            let entry = self.api.audit_entry(*change, AuditOutcome::Unknown, None);
+            let entry = AuditEntry { outcome: AuditOutcome::Unknown, ..self.api.audit_entry(*change, None) };
             self.api.audit_log.add(&entry, None);
         }
     }
@@ -74,7 +123,8 @@ impl AccessLayer {
         }
         let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
         let before = self.resource_states(operation, &names);
-        Some(Box::new(ChangeToAudit { actor: AuditActor::from_context(context), operation, names, before }))
+        let (actor, report) = (AuditActor::from_context(context), ChangeReporter::default());
+        Some(Box::new(ChangeToAudit { actor, operation, names, before, report }))
     }
 
     /// Captures the state before a mirror writes these security entries. No user is involved, so the entry names
@@ -83,7 +133,13 @@ impl AccessLayer {
         let change = (self.is_security_enabled() && !names.is_empty()).then(|| {
             let actor = AuditActor { client: format!("mirror/{mirror}"), ..AuditActor::default() };
             let before = self.resource_states(Operation::ImportUsers, &names);
-            Box::new(ChangeToAudit { actor, operation: Operation::ImportUsers, names, before })
+            Box::new(ChangeToAudit {
+                actor,
+                operation: Operation::ImportUsers,
+                names,
+                before,
+                report: ChangeReporter::default(),
+            })
         });
         AdmittedRequestAudit { change, refresh_deadline: None }
     }
@@ -113,23 +169,10 @@ impl AccessLayer {
     }
 
     async fn audit_outcome(&self, change: Box<ChangeToAudit>, error: Option<&ApiError>) {
-        let outcome = match error {
-            None => AuditOutcome::Done,
-            Some(error)
-                if matches!(
-                    error.code,
-                    ErrorCode::Denied | ErrorCode::LoginRequired | ErrorCode::LoginExpired
-                ) =>
-            {
-                AuditOutcome::Refused
-            }
-            Some(error) if error.code.definite() => AuditOutcome::Failed,
-            Some(_) => AuditOutcome::Unknown,
-        };
         let changes_state = change.operation.has_audited_state();
-        let entry = self.audit_entry(*change, outcome, error);
+        let entry = self.audit_entry(*change, error);
         // Nothing changed (a dry run or a no-op), so there is nothing to audit.
-        if outcome == AuditOutcome::Done && changes_state && entry.before == entry.after {
+        if entry.outcome == AuditOutcome::Done && changes_state && entry.before == entry.after {
             return;
         }
         let (written_tx, written_rx) = oneshot::channel();
@@ -137,21 +180,22 @@ impl AccessLayer {
         let _ = timeout(AUDIT_WRITE_TIMEOUT, written_rx).await;
     }
 
-    fn audit_entry(
-        &self,
-        change: ChangeToAudit,
-        outcome: AuditOutcome,
-        error: Option<&ApiError>,
-    ) -> AuditEntry {
-        let ChangeToAudit { actor, operation, names, before } = change;
+    fn audit_entry(&self, change: ChangeToAudit, error: Option<&ApiError>) -> AuditEntry {
+        let ChangeToAudit { actor, operation, mut names, before, report } = change;
+        let report = report.take();
+        if let Some(details) = report.details {
+            names.truncate(1);
+            names.extend(details);
+        }
+        let error = error.or(report.error.as_ref());
         AuditEntry {
             time_ms: self.now_ms(),
             actor,
             operation: operation.name(),
             resource: operation.resource().name(),
             after: self.resource_states(operation, &names),
-            names,
-            outcome,
+            names: cut_names(&names),
+            outcome: outcome_of(error),
             error: error.map(|error| error.code.code().to_owned()),
             before,
             times: 1,
@@ -213,7 +257,7 @@ impl AccessLayer {
             actor: AuditActor::from_context(context),
             operation,
             resource: kind.name(),
-            names: vec![name.chars().take(wire::limits::TOPIC_NAME_LEN_MAX).collect()],
+            names: cut_names(&[name]),
             outcome: AuditOutcome::Refused,
             error: Some(error.code.code().to_owned()),
             before: Value::Null,
@@ -249,8 +293,8 @@ impl AccessLayer {
     fn resource_states(&self, operation: Operation, names: &[String]) -> Value {
         let kind =
             if operation == Operation::ImportSchemas { ResourceKind::Subject } else { operation.resource() };
-        // The further names of these operations are a user's tokens and ACLs, jobs, or a queue. Programs expect only
-        // the state of the first.
+        // The further names of these operations are details, such as a user's tokens or a queue's jobs. Programs expect
+        // only the state of the first.
         let has_details = matches!(
             operation,
             Operation::PutUser
@@ -258,6 +302,10 @@ impl AccessLayer {
                 | Operation::RetryJobs
                 | Operation::CancelJobs
                 | Operation::SettleDeadLetters
+                | Operation::CancelScheduled
+                | Operation::SkipOffsets
+                | Operation::RecoverPartition
+                | Operation::TransferLeader
         );
         let names = names.get(..1).filter(|_| has_details).unwrap_or(names);
         let states: Vec<Value> = match kind {
@@ -370,5 +418,20 @@ impl AccessLayer {
             push.remove("headers");
         }
         settings
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_that_do_not_fit_are_counted() {
+        let names = cut_names(&vec![""; 1_000_000]);
+        let kept = names.len() - 1;
+        assert_eq!(
+            (kept, &names[kept]),
+            (ALL_NAMES_BYTES_MAX / 3, &format!("and {} more", 1_000_000 - kept))
+        );
     }
 }

@@ -4,13 +4,14 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use serde::Serialize;
 use serde_json::Value;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
+use wire::api_error::ApiError;
 use wire::redaction::redact;
 
 use crate::access::connection_limits::address_limit_key;
@@ -255,6 +256,32 @@ pub(crate) struct ChangeToAudit {
     pub(crate) operation: Operation,
     pub(crate) names: Vec<String>,
     pub(crate) before: Value,
+    pub(crate) report: ChangeReporter,
+}
+
+/// Lets a running operation report what it has changed so far, so that its entry is also true if the operation fails
+/// halfway or is cancelled.
+#[derive(Clone, Default)]
+pub(crate) struct ChangeReporter(Arc<Mutex<ChangeReport>>);
+
+#[derive(Default)]
+pub(super) struct ChangeReport {
+    /// Replaces the entry's names, except for the first one.
+    pub(super) details: Option<Vec<String>>,
+    /// Decides the outcome of a request that succeeds although its items have failed.
+    pub(super) error: Option<ApiError>,
+}
+
+impl ChangeReporter {
+    /// Replaces the previous report. `details` follow the first name of the entry.
+    pub(crate) fn report(&self, details: Vec<String>, error: Option<ApiError>) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) =
+            ChangeReport { details: Some(details), error };
+    }
+
+    pub(super) fn take(&self) -> ChangeReport {
+        std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner))
+    }
 }
 
 impl AdmittedRequestAudit {

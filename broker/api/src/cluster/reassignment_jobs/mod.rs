@@ -63,7 +63,9 @@ impl Api {
     ) -> BoxFuture<'_, Result<StartedJob, ApiError>> {
         let (deadline, by) = (context.deadline, context.principal.name().to_owned());
         self.access.run_admitted(
-            self.access.admit(context, Operation::StartJob, &[CLUSTER_RESOURCE]),
+            self.access
+                .admit(context, Operation::StartJob, &[CLUSTER_RESOURCE])
+                .map(|audit| audit.unless_dry_run(request.dry_run)),
             async move {
                 self.access
                     .require_feature_level(
@@ -145,7 +147,9 @@ impl Api {
     ) -> BoxFuture<'_, Result<JobDescription, ApiError>> {
         let deadline = context.deadline;
         self.access.run_admitted(
-            self.access.admit(context, Operation::CancelJob, &[CLUSTER_RESOURCE]),
+            self.access
+                .admit(context, Operation::CancelJob, &[CLUSTER_RESOURCE])
+                .map(|audit| audit.unless_dry_run(dry_run).with_detail(format!("job/{number}"))),
             async move {
                 if number == 0 {
                     let message =
@@ -198,7 +202,9 @@ impl Api {
     ) -> BoxFuture<'_, Result<(), ApiError>> {
         let deadline = context.deadline;
         self.access.run_admitted(
-            self.access.admit(context, Operation::UndrainBroker, &[CLUSTER_RESOURCE]),
+            self.access
+                .admit(context, Operation::UndrainBroker, &[CLUSTER_RESOURCE])
+                .map(|audit| audit.unless_dry_run(dry_run).with_detail(format!("broker/{broker}"))),
             async move {
                 let image = self.refreshed_image(deadline).await;
                 let entry = image.broker(broker).ok_or_else(|| describe_brokers::unknown_broker(broker))?;

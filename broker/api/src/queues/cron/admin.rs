@@ -307,7 +307,7 @@ impl QueueLayer {
         admitted: Result<AdmittedRequestAudit, ApiError>,
         name: &str,
     ) -> Result<AdmittedRequestAudit, ApiError> {
-        Ok(admitted?.with_resources(&self.access, [format!("cron/{name:.NAME_BYTES_MAX$}")]))
+        Ok(admitted?.with_resources(&self.access, [format!("cron/{name}")]))
     }
 
     async fn try_refresh(&self, deadline: Instant) {

@@ -97,7 +97,10 @@ impl QueueLayer {
         dry_run: bool,
     ) -> BoxFuture<'_, Result<(), ApiError>> {
         let edit = if resets_omitted { GroupConfig::replace } else { GroupConfig::alter };
-        let admitted = self.access.admit(context, Operation::AlterShareGroupConfig, &[&group]);
+        let admitted = self
+            .access
+            .admit(context, Operation::AlterShareGroupConfig, &[&group])
+            .map(|audit| audit.unless_dry_run(dry_run));
         let (deadline, context) = (context.deadline, context.clone());
         self.access.run_admitted(admitted, async move {
             self.require_share_groups(deadline).await?;
