@@ -202,7 +202,7 @@ fn queue_names(command: &QueueSubcommand) -> Vec<String> {
         QueueSubcommand::Update(args) => &args.name,
         QueueSubcommand::Receive(args) => &args.name,
         QueueSubcommand::Jobs(args) => &args.name,
-        QueueSubcommand::Retry { jobs, .. } | QueueSubcommand::Cancel { jobs } => &jobs.name,
+        QueueSubcommand::Retry { jobs, .. } | QueueSubcommand::Cancel { jobs, .. } => &jobs.name,
         QueueSubcommand::Ack { leases }
         | QueueSubcommand::Release { leases, .. }
         | QueueSubcommand::Fail { leases, .. }

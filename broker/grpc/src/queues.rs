@@ -112,7 +112,11 @@ calls! {
         queues::job_action_response(api.queues.retry_jobs(&context, request).await?)
     }
     cancel_jobs(pb::CancelJobsRequest { queue, positions, .. }) -> pb::JobActionResponse within LEADER_TIMEOUT {
-        let request = api::CancelJobsRequest { queue, positions };
+        let request = api::CancelJobsRequest { queue, positions, waiting_only: false };
+        queues::job_action_response(api.queues.cancel_jobs(&context, request).await?)
+    }
+    cancel_waiting_jobs(pb::CancelJobsRequest { queue, positions, .. }) -> pb::JobActionResponse within LEADER_TIMEOUT {
+        let request = api::CancelJobsRequest { queue, positions, waiting_only: true };
         queues::job_action_response(api.queues.cancel_jobs(&context, request).await?)
     }
     pause_queue(pb::PauseQueueRequest { name, paused }) -> pb::QueueDescription within DEFAULT_METADATA_TIMEOUT {

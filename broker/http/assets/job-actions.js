@@ -25,7 +25,7 @@ const ACTIONS = {
     submitLabel: "Resend",
     operation: "retry",
     description:
-      "The endpoint gets the record again. A finished record is copied to the end of its topic, where other queues and webhooks skip it, but consumer groups see it.",
+      "The endpoint gets the record again. A finished record is copied to the end of its topic, where other queues and webhooks skip it, but consumer groups see it. Its dead letter, if any, is no longer pending.",
   },
 };
 
@@ -37,6 +37,13 @@ const OUTCOME_TEXTS = {
   retried: "will be retried now",
   redelivered: "will be delivered again",
   cancelled: "was cancelled",
+};
+
+/** @type {Record<string, string>} */
+const CANCELLATION_TEXTS = {
+  waiting: "was cancelled before it started",
+  running: "was cancelled, but its worker may still complete it",
+  retrying: "was cancelled after an earlier attempt",
 };
 
 /**
@@ -76,9 +83,10 @@ function openJobActionDialog(action, queue, position, refresh) {
     ],
     onSubmit: async () => {
       const { results, warnings = [] } = await apiRequest("POST", url, { body });
-      const [{ outcome, error }] = results;
+      const [{ outcome, previous_state: previousState, error }] = results;
       if (error) throw new ApiError(error);
-      showToast([`${position} ${OUTCOME_TEXTS[outcome] ?? outcome}.`, ...warnings.map(toSentence)].join(" "));
+      const text = CANCELLATION_TEXTS[previousState] ?? OUTCOME_TEXTS[outcome] ?? outcome;
+      showToast([`${position} ${text}.`, ...warnings.map(toSentence)].join(" "));
       refresh();
     },
   });

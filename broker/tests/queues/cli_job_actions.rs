@@ -1,8 +1,10 @@
 //! Tests `queue retry`, `queue cancel`, `dlq redrive --queue`, rates and log topics through the CLI.
 
+use client::{Client, ClientConfig};
 use serde_json::{Value, json};
 
 use super::cli::{run, run_err, run_json, run_ok};
+use super::job_fixture::column;
 use crate::support::rest::start_endpoint;
 use crate::support::{TestBroker, config, poll_until, start, start_with};
 
@@ -51,6 +53,31 @@ async fn jobs_are_retried_and_cancelled_by_position() {
     assert_eq!(outcome(&broker, "queue retry q t/0@0 --unfinished-only").await, "finished");
     assert!(run_ok(&broker, "queue retry q t/0@0").await.contains("redelivered"));
     assert_eq!(settle_next(&broker, "q", "ack").await, 2);
+    broker.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn cli_and_sdk_cancel_only_waiting_jobs() {
+    let broker = start().await;
+    broker.topic("t", 1).await;
+    run_ok(&broker, "queue create q --topic t --lease 1h").await;
+    run(&broker, "produce t", "running\nwaiting\nwaiting\n").await;
+    run_json(&broker, "queue receive q").await;
+    run(&broker, "produce t --delay 1h", "for the CLI\nfor the SDK\n").await;
+    let listed = run_ok(&broker, "delayed list -q").await;
+    let ids: Vec<&str> = listed.lines().collect();
+
+    let report = run_json(&broker, &format!("queue cancel q t/0@0 t/0@1 {} --waiting-only", ids[0])).await;
+    let results = report["results"].as_array().unwrap();
+    assert_eq!(column(results, "outcome"), ["running", "cancelled", "cancelled"]);
+    assert_eq!(column(results, "previous_state"), [Value::Null, json!("waiting"), json!("delayed")]);
+    let client = Client::start(ClientConfig::new([broker.node.addresses().grpc.to_string()])).unwrap();
+    for (job, expected) in
+        [("t/0@0", "running"), ("t/0@1", "finished"), ("t/0@2", "cancelled"), (ids[1], "cancelled")]
+    {
+        assert_eq!(client.queues().cancel_waiting_job("q", job).await.unwrap(), expected, "{job}");
+    }
+    assert!(run_ok(&broker, "queue cancel q t/0@0").await.contains("may still complete"));
     broker.stop().await;
 }
 

@@ -64,13 +64,17 @@ async fn job_actions_are_authorized_and_audited() {
                 .retry_jobs(&context, RetryJobsRequest { queue, positions, unfinished_only: false })
                 .await
         } else {
-            api.queues.cancel_jobs(&context, CancelJobsRequest { queue, positions }).await
+            api.queues
+                .cancel_jobs(&context, CancelJobsRequest { queue, positions, waiting_only: false })
+                .await
         };
         assert_eq!(outcome(response), expected, "{operation} by {user}");
         if expected.is_ok() {
             let entry =
                 wait_for_entry(api, |entry| entry["user"] == user && entry["operation"] == operation).await;
-            assert_eq!(entry["names"], serde_json::json!([GROUP, format!("{TOPIC}/0@0")]), "{entry}");
+            let changed = (expected != Ok("waiting")).then(|| format!("{TOPIC}/0@0"));
+            let names: Vec<String> = std::iter::once(GROUP.to_owned()).chain(changed).collect();
+            assert_eq!(entry["names"], serde_json::json!(names), "{entry}");
         }
     }
     allow(api, "producer", &[(All, Topic, "*")]).await;

@@ -125,6 +125,20 @@ async fn audit_entries_say_what_was_done() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn delayed_job_is_cancelled_only_with_permission_on_its_topic() {
+    let (broker, address) = start_with_dead_letters().await;
+    create_operator(broker.node.api(), "ops", &[]).await;
+    create_operator(broker.node.api(), "app", &["t"]).await;
+    let receipt =
+        request(address, "app", "POST messages", json!({"topic": "t", "value": "v", "delay": "1h"})).await;
+    let cancel = json!({"positions": [receipt["schedule_id"]]});
+    let denied = request(address, "ops", "POST queues/q/jobs/cancel", cancel.clone()).await;
+    assert_eq!(denied["results"][0]["error"]["code"], "ALT-8107", "{denied}");
+    let cancelled = request(address, "app", "POST queues/q/jobs/cancel", cancel).await;
+    assert_eq!(cancelled["results"][0]["previous_state"], "delayed", "{cancelled}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn long_name_is_cut_in_its_audit_entry() {
     let broker = start().await;
     request(http(&broker), "admin", "POST dlq/dead/drop", json!({"queue": "é".repeat(500_000)})).await;

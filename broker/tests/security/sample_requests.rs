@@ -149,7 +149,10 @@ pub async fn call_operation(
         }
         Operation::CancelJobs => {
             let (queue, positions) = (GROUP.to_owned(), vec![format!("{TOPIC}/0@0")]);
-            api.queues.cancel_jobs(context, api::CancelJobsRequest { queue, positions }).await.map(drop)
+            api.queues
+                .cancel_jobs(context, api::CancelJobsRequest { queue, positions, waiting_only: false })
+                .await
+                .map(drop)
         }
         Operation::HeartbeatShareGroup
         | Operation::OpenShareSession

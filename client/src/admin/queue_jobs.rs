@@ -36,6 +36,36 @@ impl QueueAdmin {
         if_supported(result).unwrap_or_else(|| Err(unsupported("cancelling single jobs")))
     }
 
+    /// Like [`cancel_jobs`](Self::cancel_jobs), but leaves the jobs alone that a worker has or has had.
+    ///
+    /// # Errors
+    /// Same as [`retry_jobs`](Self::retry_jobs). The code is `UnsupportedVersion` or `NotSupported` if the cluster
+    /// needs an upgrade.
+    pub async fn cancel_waiting_jobs(
+        &self,
+        request: pb::CancelJobsRequest,
+    ) -> Result<pb::JobActionResponse, ClientError> {
+        let result = call_any_broker!(self.core, IfDefinite, queues.cancel_waiting_jobs(request));
+        if_supported(result).unwrap_or_else(|| Err(unsupported("cancelling only waiting jobs")))
+    }
+
+    /// Cancels a job unless it has started. `job` is a position such as `jobs/5@8`, or a
+    /// [schedule ID](crate::Delivery::schedule_id). Returns `cancelled`, or the state of a job that is left alone:
+    /// `running`, `retrying` or `finished`.
+    ///
+    /// # Errors
+    /// Same as [`cancel_waiting_jobs`](Self::cancel_waiting_jobs). The code is `UnknownSchedule` if no job is known
+    /// under the schedule ID, and `NotReady` if a new leader cannot tell yet whether the job is running.
+    pub async fn cancel_waiting_job(
+        &self,
+        queue: impl Into<String>,
+        job: impl Into<String>,
+    ) -> Result<String, ClientError> {
+        let mut request = pb::CancelJobsRequest::default();
+        (request.queue, request.positions) = (queue.into(), vec![job.into()]);
+        single_outcome(self.cancel_waiting_jobs(request).await?)
+    }
+
     /// Retries the job at a position such as `jobs/5@8`. Returns `retried` if its backoff has ended, `redelivered`
     /// if it was finished and is delivered again, and `running` or `waiting` if nothing has changed.
     ///
@@ -51,7 +81,8 @@ impl QueueAdmin {
         single_outcome(self.retry_jobs(request).await?)
     }
 
-    /// Cancels the job at a position such as `jobs/5@8`. Returns false if it was already finished.
+    /// Cancels the job at a position such as `jobs/5@8`, or with a schedule ID, even if it is running. Returns
+    /// false if it was already finished.
     ///
     /// # Errors
     /// Same as [`retry_job`](Self::retry_job).

@@ -13,7 +13,9 @@ use client::{Client, ClientError, GroupConfig, ProducerConfig, ProducerRecord, R
 use cluster_test::harness::{
     BackgroundMember, BackgroundWriter, TestCluster, altair, altair_cli, eventually,
 };
-use engine::metadata::feature_level::{LEASE_TRANSFER, NEWEST, QUEUE_RATES, TRANSACTIONS};
+use engine::metadata::feature_level::{
+    LEASE_TRANSFER, NEWEST, QUEUE_RATES, SELECTIVE_CANCELLATION, TRANSACTIONS,
+};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use wire::error_code::ErrorCode;
@@ -207,6 +209,9 @@ async fn check_job_features(client: &Client, level: u32) -> Result<()> {
     };
     let mut redrive = pb::ResolveDeadLettersRequest::default();
     (redrive.selection, redrive.queue) = (Some(selection), name);
+    let waiting = queues.cancel_waiting_jobs(cancel.clone()).await.map_err(|error| error.into_api().code);
+    let is_refused = matches!(waiting, Err(ErrorCode::NotSupported | ErrorCode::UnsupportedVersion));
+    ensure!(is_refused == (level < SELECTIVE_CANCELLATION), "at level {level}: {waiting:?}");
     let succeeded = |response: pb::JobActionResponse| response.results[0].error.is_none();
     let results = [
         queues

@@ -427,6 +427,12 @@ impl ProducerStateTable {
         self.chunks.is_empty()
     }
 
+    /// The base offset of the producer's last batch, if the producer is known.
+    #[must_use]
+    pub fn last_batch_offset(&self, producer: ProducerId) -> Option<Offset> {
+        self.get(producer.0)?.batches.last().map(|batch| batch.base_offset)
+    }
+
     /// Iterates over the producers in id order.
     pub fn iter(&self) -> impl Iterator<Item = (ProducerId, &ProducerEntry)> {
         self.chunks.values().flat_map(|chunk| chunk.iter()).map(|(id, entry)| (ProducerId(*id), entry))

@@ -150,6 +150,7 @@ mod tests {
             "81 Bulk ForwardedSkipRequest",
             "82 Control PermitRequest",
             "83 Control PartitionJobsRequest",
+            "84 Control FindDueRecordsRequest",
         ];
         let handlers = PeerHandlers::new(register);
         let rows = handlers.methods().map(|(number, connection, request)| {

@@ -13,12 +13,14 @@ use wire::api_error::ApiError;
 use wire::ids::{PartitionIndex, TopicPartition};
 use wire::record::OwnedRecord;
 
+use crate::access::audit::pending_entries::ChangeReporter;
 use crate::invalid;
 use crate::queues::QueueLayer;
 use crate::queues::admin::INIT_TIMEOUT;
 use crate::queues::read_span::ReadSpanEstimator;
 use crate::queues::runtime::actor::command::{DelayedRecordDueEntry, ListDelayedCommand, QueueCommand};
 use crate::queues::runtime::actor::log_reads::detach;
+use crate::queues::schedule_id::parse_schedule_id;
 use crate::{Operation, RequestContext, UnencodedRecord};
 
 pub(crate) use crate::queues::runtime::delayed_record_delivery::{
@@ -277,7 +279,7 @@ impl QueueLayer {
         Ok(matching)
     }
 
-    async fn read_scheduled(
+    pub(super) async fn read_scheduled(
         &self,
         image: &MetadataImage,
         partition: PartitionIndex,
@@ -303,16 +305,14 @@ impl QueueLayer {
     ) -> BoxFuture<'_, Result<(), ApiError>> {
         let (deadline, context) = (context.deadline, context.clone());
         let admitted = self.access.admit(&context, Operation::CancelScheduled, &[]);
+        let reporter = ChangeReporter::default();
         let admitted =
-            admitted.map(|audit| audit.with_resources(&self.access, [id.chars().take(60).collect()]));
+            admitted.map(|audit| audit.with_resources(&self.access, [id.clone()]).with_reporter(&reporter));
         self.access.run_admitted(
             admitted.and_then(|audit| self.access.require_authentication(&context).map(|()| audit)),
             async move {
                 let not_found = || delayed_not_found(&id);
-                let position = id.split_once('@').and_then(|(partition, offset)| {
-                    Some((PartitionIndex(partition.parse().ok()?), offset.parse::<u64>().ok()?))
-                });
-                let (partition, offset) = position.ok_or_else(not_found)?;
+                let (partition, offset) = parse_schedule_id(&id).ok_or_else(not_found)?;
                 let tp = TopicPartition { topic: SCHEDULE_TOPIC.to_owned(), partition };
                 let image = self.access.deps().metadata.image();
                 if partition.0 >= SCHEDULE_PARTITIONS || schedule_queue(&image).is_none() {
@@ -324,6 +324,7 @@ impl QueueLayer {
                     self.access
                         .authorize(&context, Operation::CancelScheduled, &topic)
                         .map_err(|_| not_found())?;
+                    reporter.report(vec![format!("topic/{topic}")], None);
                 }
                 self.force_ack(SCHEDULE_TOPIC, &tp, vec![offset], deadline).await
             },

@@ -1,6 +1,16 @@
 //! The requests that retry or cancel single jobs, and their results.
 
+use std::collections::BTreeMap;
+
 use wire::api_error::ApiError;
+use wire::ids::TopicPartition;
+
+pub(super) type JobPosition = (TopicPartition, u64);
+pub(super) type JobResults = BTreeMap<JobPosition, Result<JobOutcome, ApiError>>;
+
+pub(super) fn format_position((tp, offset): &JobPosition) -> String {
+    format!("{tp}@{offset}")
+}
 
 /// A request to retry jobs.
 #[derive(Debug, Clone, Default)]
@@ -18,8 +28,10 @@ pub struct RetryJobsRequest {
 pub struct CancelJobsRequest {
     /// The queue name.
     pub queue: String,
-    /// Record positions, such as `jobs/5@8`.
+    /// Record positions, such as `jobs/5@8`, or the schedule IDs of delayed records, such as `3@17`.
     pub positions: Vec<String>,
+    /// True leaves the jobs alone that a worker has or has had.
+    pub waiting_only: bool,
 }
 
 /// The response to a request that retries or cancels jobs.
@@ -37,6 +49,7 @@ pub struct JobActionResponse {
 pub(crate) enum JobAction {
     Retry = 0,
     Cancel = 1,
+    CancelWaiting = 2,
 }
 
 /// The result of an action on one job. The discriminants are part of the peer protocol.
@@ -53,8 +66,22 @@ pub enum JobOutcome {
     Retried = 3,
     /// The job was finished, and a copy was written for the queue.
     Redelivered = 4,
-    /// The job is not delivered again.
+    /// The job is not delivered again. Its previous state is unknown.
     Cancelled = 5,
+    /// Cancelled before any delivery.
+    CancelledWaiting = 6,
+    /// Cancelled while a worker held the job.
+    CancelledRunning = 7,
+    /// Cancelled between two deliveries.
+    CancelledRetrying = 8,
+    /// Cancelled before the record reached its topic.
+    CancelledDelayed = 9,
+    /// Unchanged: the job has been delivered, and waits for another delivery.
+    Retrying = 10,
+    /// Unchanged: a worker may hold a lease that the leader does not know. The caller gets an error instead.
+    PossiblyRunning = 11,
+    /// Unchanged: the job's acknowledgement or dead letter is being written. The leader waits for the next state.
+    Completing = 12,
 }
 
 impl JobOutcome {
@@ -63,11 +90,32 @@ impl JobOutcome {
     pub const fn name(self) -> &'static str {
         match self {
             Self::Waiting => "waiting",
-            Self::Running => "running",
+            Self::Running | Self::PossiblyRunning | Self::Completing => "running",
+            Self::Retrying => "retrying",
             Self::Finished => "finished",
             Self::Retried => "retried",
             Self::Redelivered => "redelivered",
-            Self::Cancelled => "cancelled",
+            Self::Cancelled
+            | Self::CancelledWaiting
+            | Self::CancelledRunning
+            | Self::CancelledRetrying
+            | Self::CancelledDelayed => "cancelled",
         }
+    }
+
+    /// The state in which the job was cancelled, if it was cancelled and the state is known.
+    #[must_use]
+    pub const fn previous_state(self) -> Option<&'static str> {
+        match self {
+            Self::CancelledWaiting => Some("waiting"),
+            Self::CancelledRunning => Some("running"),
+            Self::CancelledRetrying => Some("retrying"),
+            Self::CancelledDelayed => Some("delayed"),
+            _ => None,
+        }
+    }
+
+    pub(crate) const fn is_change(self) -> bool {
+        matches!(self, Self::Retried | Self::Redelivered | Self::Cancelled) || self.previous_state().is_some()
     }
 }

@@ -11,29 +11,28 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
-use wire::ids::{PartitionIndex, TopicPartition};
-use wire::record::OwnedRecord;
+use wire::ids::{LeaderEpoch, PartitionIndex, TopicPartition};
 
 use super::QueueLayer;
+use super::delayed_jobs::DelayedJobState;
 use super::job_action_types::{
-    CancelJobsRequest, JobAction, JobActionResponse, JobOutcome, RetryJobsRequest,
+    CancelJobsRequest, JobAction, JobActionResponse, JobOutcome, JobPosition, JobResults, RetryJobsRequest,
+    format_position,
 };
-use super::receive_settle::{LEADER_TIMEOUT, RETRY_BACKOFF, is_leader_change};
-use super::record_selector::RecordSelector;
-use super::redelivery::RedeliveryTarget;
-use super::redelivery_headers::{RecordIdentity, parse_position};
+use super::receive_settle::{LEADER_TIMEOUT, RETRY_BACKOFF, repeat_during_leader_change};
+use super::redelivery_headers::parse_position;
 use super::runtime::actor::command::{JobChange, QueueCommand};
 use super::runtime::actor::partition_leader_state::not_leader_error;
+use super::schedule_id::{ScheduleId, parse_schedule_id};
 use super::unacked_reads::no_record_error;
-use crate::access::audit::pending_entries::AdmittedRequestAudit;
-use crate::records::idempotency::IdempotencyKey;
+use crate::access::audit::pending_entries::{AdmittedRequestAudit, ChangeReporter};
 use crate::routing::peer_rpc::{PeerHandlers, PeerMethod, malformed_response};
 use crate::routing::replica_lookup;
-use crate::{Operation, RequestContext, UnencodedRecord, invalid};
+use crate::{Operation, RequestContext, invalid};
 
 const MAX_POSITIONS: usize = 1_000;
-/// No redelivery starts this close to the request's deadline, so that the caller receives the results of the others.
-const RESPONSE_MARGIN: Duration = Duration::from_millis(500);
+/// How long a retry waits for a job's acknowledgement or dead letter to be written. The job then counts as running.
+const COMPLETION_TIMEOUT: Duration = Duration::from_secs(2);
 const CHANGE_JOBS: PeerMethod<PartitionJobsRequest, PartitionJobsResponse> = PeerMethod::control(83);
 
 #[derive(Clone, prost::Message)]
@@ -49,6 +48,9 @@ struct PartitionJobsRequest {
     offsets: Vec<u64>,
     #[prost(enumeration = "JobAction", tag = "5")]
     action: i32,
+    /// False for an older broker, which knows only one outcome of a cancellation.
+    #[prost(bool, tag = "6")]
+    accepts_previous_states: bool,
 }
 
 #[derive(Clone, prost::Message)]
@@ -58,8 +60,11 @@ struct PartitionJobsResponse {
     outcomes: Vec<i32>,
 }
 
-type JobPosition = (TopicPartition, u64);
-type JobResults = BTreeMap<JobPosition, Result<JobOutcome, ApiError>>;
+/// How a request to cancel names a job.
+enum JobReference {
+    Position(JobPosition),
+    ScheduleId(ScheduleId),
+}
 
 pub(super) fn register(handlers: &mut PeerHandlers<Arc<QueueLayer>>) {
     handlers.add(CHANGE_JOBS, |api, request| async move { Ok(api.change_local_jobs(&request).await?) });
@@ -77,29 +82,28 @@ impl QueueLayer {
     ) -> BoxFuture<'_, Result<JobActionResponse, ApiError>> {
         let context = context.clone();
         let admitted = self.access.admit(&context, Operation::RetryJobs, &[&request.queue]);
-        self.access.run_admitted(self.audit_jobs(admitted, &request.queue, &request.positions), async move {
-            let positions = parse_positions(&request.positions)?;
-            let queue = self.find_user_queue(&request.queue, context.deadline).await?;
-            let mut results =
-                self.change_jobs(&queue, &positions, JobAction::Retry, context.deadline).await?;
-            let mut topics = BTreeSet::new();
-            // One at a time, so that the copies have the order of their originals.
-            for (position, result) in &mut results {
-                if *result == Ok(JobOutcome::Finished) && !request.unfinished_only {
-                    *result =
-                        self.redeliver(&context, &queue, position).await.map(|()| JobOutcome::Redelivered);
-                    topics.extend(result.is_ok().then_some(&position.0.topic));
-                }
-            }
-            let warnings = topics
-                .into_iter()
-                .flat_map(|topic| self.copy_warnings(&context, topic, &|_| false))
-                .collect();
-            Ok(JobActionResponse { warnings, ..in_request_order(&positions, &results) })
-        })
+        let reporter = ChangeReporter::default();
+        self.access.run_admitted(
+            self.audit_jobs(admitted, &request.queue, &request.positions, &reporter),
+            async move {
+                let positions = parse_jobs(&request.positions, parse_job_position)?;
+                let queue = self.find_user_queue(&request.queue, context.deadline).await?;
+                let mut results =
+                    self.change_jobs(&queue, &positions, JobAction::Retry, context.deadline).await?;
+                let warnings = if request.unfinished_only {
+                    Vec::new()
+                } else {
+                    self.redeliver_finished(&context, &queue, &mut results).await
+                };
+                let results =
+                    positions.iter().map(|position| (format_position(position), results[position].clone()));
+                Ok(reported(JobActionResponse { results: results.collect(), warnings }, &reporter))
+            },
+        )
     }
 
-    /// Acknowledges jobs without a lease. A worker that holds one loses its lease.
+    /// Acknowledges jobs without a lease, and removes those that are still delayed. A worker that holds one loses its
+    /// lease, unless the request is for waiting jobs only.
     ///
     /// # Errors
     /// Same as [`QueueLayer::retry_jobs`].
@@ -108,27 +112,56 @@ impl QueueLayer {
         context: &RequestContext,
         request: CancelJobsRequest,
     ) -> BoxFuture<'_, Result<JobActionResponse, ApiError>> {
-        let deadline = context.deadline;
-        let admitted = self.access.admit(context, Operation::CancelJobs, &[&request.queue]);
-        self.access.run_admitted(self.audit_jobs(admitted, &request.queue, &request.positions), async move {
-            let positions = parse_positions(&request.positions)?;
+        let (deadline, context) = (context.deadline, context.clone());
+        let admitted = self.access.admit(&context, Operation::CancelJobs, &[&request.queue]);
+        let reporter = ChangeReporter::default();
+        self.access.run_admitted(self.audit_jobs(admitted, &request.queue, &request.positions, &reporter), async move {
+            let jobs = parse_jobs(&request.positions, parse_job_reference)?;
             let queue = self.find_user_queue(&request.queue, deadline).await?;
-            Ok(in_request_order(
-                &positions,
-                &self.change_jobs(&queue, &positions, JobAction::Cancel, deadline).await?,
-            ))
+            let (mut positions, mut ids) = (Vec::new(), BTreeSet::new());
+            for job in &jobs {
+                match job {
+                    JobReference::Position(position) => positions.push(position.clone()),
+                    JobReference::ScheduleId(id) => _ = ids.insert(*id),
+                }
+            }
+            if request.waiting_only || !ids.is_empty() {
+                let unsupported = "jobs cannot be cancelled only if they wait, or by their schedule ID, until the cluster upgrade is finalized";
+                self.access.require_feature_level(feature_level::SELECTIVE_CANCELLATION, unsupported, deadline).await?;
+            }
+            let delayed = self.cancel_or_find_delayed(&context, &queue, ids.into_iter().collect()).await;
+            for state in delayed.values() {
+                if let Ok(DelayedJobState::Due(position)) = state {
+                    positions.push(position.clone());
+                }
+            }
+            let action = if request.waiting_only { JobAction::CancelWaiting } else { JobAction::Cancel };
+            let changed = self.change_jobs(&queue, &positions, action, deadline).await?;
+            let results = jobs.iter().map(|job| match job {
+                JobReference::Position(position) => (format_position(position), changed[position].clone()),
+                JobReference::ScheduleId(id @ (partition, offset)) => {
+                    let result = match &delayed[id] {
+                        Ok(DelayedJobState::Cancelled) => Ok(JobOutcome::CancelledDelayed),
+                        Ok(DelayedJobState::Due(position)) => changed[position].clone(),
+                        Err(error) => Err(error.clone()),
+                    };
+                    (format!("{partition}@{offset}"), result)
+                }
+            });
+            Ok(reported(JobActionResponse { results: results.collect(), warnings: Vec::new() }, &reporter))
         })
     }
 
+    /// Until the request has its results, its entry names all requested jobs.
     fn audit_jobs(
         &self,
         admitted: Result<AdmittedRequestAudit, ApiError>,
         queue: &str,
         positions: &[String],
+        reporter: &ChangeReporter,
     ) -> Result<AdmittedRequestAudit, ApiError> {
-        let positions =
-            parse_positions(positions).into_iter().flatten().map(|(tp, offset)| format!("{tp}@{offset}"));
-        Ok(admitted?.with_resources(&self.access, std::iter::once(queue.to_owned()).chain(positions)))
+        let names = std::iter::once(queue.to_owned()).chain(positions.iter().take(MAX_POSITIONS).cloned());
+        Ok(admitted?.with_resources(&self.access, names).with_reporter(reporter))
     }
 
     async fn change_jobs(
@@ -144,7 +177,6 @@ impl QueueLayer {
         for (tp, offset) in BTreeSet::from_iter(positions) {
             by_partition.entry(tp.clone()).or_default().push(*offset);
         }
-        let retry_until = deadline.min(Instant::now() + LEADER_TIMEOUT);
         let changes = by_partition.into_iter().map(|(tp, offsets)| async move {
             let (topic, partition) = (tp.topic.clone(), tp.partition.0);
             let request = PartitionJobsRequest {
@@ -153,25 +185,22 @@ impl QueueLayer {
                 partition,
                 offsets,
                 action: action.into(),
+                accepts_previous_states: true,
             };
-            loop {
-                match self.change_jobs_at_leader(queue, &request, deadline).await {
-                    Err(error)
-                        if error.definite()
-                            && is_leader_change(&error)
-                            && Instant::now() + RETRY_BACKOFF < retry_until =>
-                    {
-                        tokio::time::sleep(RETRY_BACKOFF).await
-                    }
-                    response => return (tp, request.offsets, response),
-                }
-            }
+            let response = repeat_during_leader_change(deadline, || {
+                self.change_jobs_at_leader(queue, &request, deadline)
+            })
+            .await;
+            (tp, request.offsets, response)
         });
         let mut results = JobResults::new();
         for (tp, offsets, response) in join_all(changes).await {
             for (index, offset) in offsets.into_iter().enumerate() {
                 let result = match response.as_ref().map(|response| response.outcomes.get(index)) {
-                    Ok(Some(number)) => JobOutcome::try_from(*number).map_err(|_| malformed_response()),
+                    Ok(Some(number)) => match JobOutcome::try_from(*number) {
+                        Ok(JobOutcome::PossiblyRunning) => Err(possibly_running_error(&tp, offset)),
+                        outcome => outcome.map_err(|_| malformed_response()),
+                    },
                     Ok(None) => Err(no_record_error(&tp, offset).hint(
                         "check the position; a record after an open transaction becomes a job when that transaction ends",
                     )),
@@ -221,54 +250,74 @@ impl QueueLayer {
         let replica = self.routing.replica(&image, topic, PartitionIndex(request.partition))?;
         // A deposed leader would report stale states.
         let end = replica.read_index(Instant::now() + LEADER_TIMEOUT).await?.0;
-        let offsets = request.offsets.iter().copied().take_while(|offset| *offset < end).collect();
-        let ((outcomes, outcome_receiver), (written, write_result)) =
-            (oneshot::channel(), oneshot::channel());
         let (partition, action) = (replica.topic_partition(), request.action());
-        task.send(QueueCommand::ChangeJobs(JobChange { partition, offsets, action, outcomes, written }))
-            .await;
-        let outcomes = outcome_receiver.await.map_err(|_| not_leader_error())?;
-        write_result.await.into_iter().flatten().collect::<Result<(), _>>()?;
-        Ok(PartitionJobsResponse { outcomes: outcomes.into_iter().map(i32::from).collect() })
-    }
-
-    /// Appends a copy of a finished job for its queue.
-    async fn redeliver(
-        &self,
-        context: &RequestContext,
-        queue: &QueueDefinition,
-        (tp, offset): &JobPosition,
-    ) -> Result<(), ApiError> {
-        self.access.authorize(context, Operation::Fetch, &tp.topic)?;
-        self.access.authorize(context, Operation::Produce, &tp.topic)?;
-        let reject = |code, reason: &str, hint: &str| {
-            let message = format!("{tp}@{offset} was not delivered again, because {reason}");
-            Err(ApiError::new(code, message).hint(hint))
+        let epoch_start = match replica.leader_epoch().0.checked_sub(1).filter(|_| action != JobAction::Retry)
+        {
+            Some(previous) => {
+                let (_, start) = replica
+                    .end_offset_for_epoch(LeaderEpoch(previous), Instant::now() + LEADER_TIMEOUT)
+                    .await?;
+                start.0
+            }
+            None => 0,
         };
-        if Instant::now() + RESPONSE_MARGIN >= context.deadline {
-            let hint = "retry only the positions that failed, or the others are delivered twice";
-            return reject(ErrorCode::Overloaded, "the request has run out of time", hint);
+        let mut offsets: Vec<u64> =
+            request.offsets.iter().copied().take_while(|offset| *offset < end).collect();
+        let (mut results, wait_until) =
+            (BTreeMap::<u64, JobOutcome>::new(), Instant::now() + COMPLETION_TIMEOUT);
+        loop {
+            let ((outcomes, outcome_receiver), (written, write_result)) =
+                (oneshot::channel(), oneshot::channel());
+            let change =
+                JobChange { partition, offsets: offsets.clone(), action, epoch_start, outcomes, written };
+            task.send(QueueCommand::ChangeJobs(change)).await;
+            let outcomes = outcome_receiver.await.map_err(|_| not_leader_error())?;
+            write_result.await.into_iter().flatten().collect::<Result<(), _>>()?;
+            results.extend(offsets.iter().copied().zip(outcomes));
+            offsets.retain(|offset| results.get(offset) == Some(&JobOutcome::Completing));
+            if offsets.is_empty() || Instant::now() >= wait_until {
+                break;
+            }
+            tokio::time::sleep(RETRY_BACKOFF).await;
         }
-        let record = self.read_record(tp, *offset, context.deadline).await?;
-        if let Some(reason) = RecordSelector::new(queue).skip_reason(&record) {
-            let hint = "check the queue's name and the position";
-            return reject(ErrorCode::Conflict, &format!("it {reason}"), hint);
-        }
-        let identity = RecordIdentity::new(&tp.topic, tp.partition, &record);
-        let target = RedeliveryTarget {
-            queue,
-            origin: identity.position(),
-            timestamp_ms: Some(identity.timestamp_ms),
-        };
-        let OwnedRecord { key, value, headers, .. } = record;
-        let copy = UnencodedRecord { key, value, headers, ..UnencodedRecord::default() };
-        let dedup_key =
-            IdempotencyKey::new_internal(&format!("retry:{}", self.access.deps().env.random.uuid()))?;
-        self.append_copy(tp, copy, Some(target), dedup_key).await
+        let outcomes = results.into_values().map(|outcome| match outcome {
+            JobOutcome::Completing => JobOutcome::Running,
+            _ if outcome.previous_state().is_some() && !request.accepts_previous_states => {
+                JobOutcome::Cancelled
+            }
+            _ => outcome,
+        });
+        Ok(PartitionJobsResponse { outcomes: outcomes.map(i32::from).collect() })
     }
 }
 
-fn parse_positions(texts: &[String]) -> Result<Vec<JobPosition>, ApiError> {
+/// Reports the jobs that have or may have changed for the audit entry. A request that has changed none gets the outcome
+/// of its first error.
+fn reported(response: JobActionResponse, reporter: &ChangeReporter) -> JobActionResponse {
+    let (mut changed, mut unknown, mut failure) = (Vec::new(), None, None);
+    for (job, result) in &response.results {
+        match result {
+            Ok(outcome) => changed.extend(outcome.is_change().then(|| job.clone())),
+            Err(error) if error.definite() => failure = failure.or(Some(error)),
+            Err(error) => {
+                changed.push(job.clone());
+                unknown = Some(error);
+            }
+        }
+    }
+    let error = unknown.or(failure.filter(|_| changed.is_empty())).cloned();
+    reporter.report(changed, error);
+    response
+}
+
+fn possibly_running_error(tp: &TopicPartition, offset: u64) -> ApiError {
+    ApiError::new(ErrorCode::NotReady, format!("{tp}@{offset} was not cancelled, because it may be running"))
+        .reason("the partition's leader has changed, and learns of earlier leases only when the workers renew them")
+        .hint("retry when the queue's lease duration has passed")
+        .retry_after_ms(1_000)
+}
+
+fn parse_jobs<T>(texts: &[String], parse: fn(&str) -> Option<T>) -> Result<Vec<T>, ApiError> {
     const HINT: &str = "name each job by its topic, partition and offset, such as jobs/5@8";
     if !(1..=MAX_POSITIONS).contains(&texts.len()) {
         return Err(invalid(
@@ -276,17 +325,17 @@ fn parse_positions(texts: &[String]) -> Result<Vec<JobPosition>, ApiError> {
             HINT,
         ));
     }
-    let parse = |text: &String| {
-        let position = parse_position(text).filter(|(tp, _)| wire::topic_name::validate(&tp.topic).is_ok());
-        position.ok_or_else(|| {
-            invalid(&format!("invalid position {:?}", &text[..text.floor_char_boundary(60)]), HINT)
-        })
-    };
-    texts.iter().map(parse).collect()
+    let error =
+        |text: &str| invalid(&format!("invalid position {:?}", &text[..text.floor_char_boundary(60)]), HINT);
+    texts.iter().map(|text| parse(text).ok_or_else(|| error(text))).collect()
 }
 
-fn in_request_order(positions: &[JobPosition], results: &JobResults) -> JobActionResponse {
-    let results =
-        positions.iter().map(|position @ (tp, offset)| (format!("{tp}@{offset}"), results[position].clone()));
-    JobActionResponse { results: results.collect(), warnings: Vec::new() }
+fn parse_job_position(text: &str) -> Option<JobPosition> {
+    parse_position(text).filter(|(tp, _)| wire::topic_name::validate(&tp.topic).is_ok())
+}
+
+fn parse_job_reference(text: &str) -> Option<JobReference> {
+    parse_schedule_id(text)
+        .map(JobReference::ScheduleId)
+        .or_else(|| parse_job_position(text).map(JobReference::Position))
 }

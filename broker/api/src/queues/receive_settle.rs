@@ -613,6 +613,24 @@ pub(super) fn is_leader_change(error: &ApiError) -> bool {
     matches!(error.code, NoLeader | NotLeader | NotReady | NotReplica | ShuttingDown | Unavailable)
 }
 
+/// Repeats a call to a partition's leader for a few seconds, as long as it definitely fails for lack of a leader.
+pub(super) async fn repeat_during_leader_change<T, F: Future<Output = Result<T, ApiError>>>(
+    deadline: Instant,
+    call: impl Fn() -> F,
+) -> Result<T, ApiError> {
+    let retry_until = deadline.min(Instant::now() + LEADER_TIMEOUT);
+    loop {
+        match call().await {
+            Err(error)
+                if error.definite()
+                    && is_leader_change(&error)
+                    && Instant::now() + RETRY_BACKOFF < retry_until => {}
+            result => return result,
+        }
+        tokio::time::sleep(RETRY_BACKOFF).await;
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use engine::partition::run_blocking_in_place;
 use engine::queue::QueueDefinition;
-use engine::security::ResourceKind;
+use engine::security::{QuotaMetric, ResourceKind};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::TopicPartition;
@@ -30,9 +30,10 @@ pub(super) struct RedeliveryTarget<'a> {
 
 impl QueueLayer {
     /// Appends a copy to a partition, or to any partition of the topic if that one no longer exists. The expiry header
-    /// is removed, because the record is still wanted.
+    /// is removed, because the record is still wanted. The copy counts toward the quotas like a produced record.
     pub(super) async fn append_copy(
         &self,
+        context: &RequestContext,
         tp: &TopicPartition,
         mut record: UnencodedRecord,
         target: Option<RedeliveryTarget<'_>>,
@@ -49,10 +50,12 @@ impl QueueLayer {
             self.check_redelivery(&tp.topic, &record, &target)?;
             key = key.with_trusted_headers();
         }
+        let bytes = record.bytes();
         let (image, records) = (self.access.deps().metadata.image(), vec![record]);
         let partition =
             image.topic(&tp.topic).and_then(|topic| topic.partition(tp.partition)).map(|found| found.index);
         self.records.validate_schemas(&tp.topic, &records, validation_deadline())?;
+        self.access.charge_quota(context, QuotaMetric::Produced, Some(&tp.topic), bytes)?;
         self.records.write_internal_records(&tp.topic, partition, records, &key).await.map(drop)
     }
 

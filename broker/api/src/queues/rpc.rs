@@ -93,6 +93,7 @@ struct KnownMembersResponse {
 
 pub(crate) fn register(handlers: &mut PeerHandlers<Arc<QueueLayer>>) {
     super::ack_copy::register(handlers);
+    super::delayed_jobs::register(handlers);
     super::job_actions::register(handlers);
     super::job_listing::register(handlers);
     super::rate_coordinator::register(handlers);

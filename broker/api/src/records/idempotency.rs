@@ -220,7 +220,7 @@ impl IdempotencyKey {
     /// Derives the producer id: a 128-bit FNV-1a hash of the user, a separator byte that no user name
     /// contains, the key, a separator byte that no key contains, and the item's index. About one key in 10¹³
     /// collides with another key that its partition remembers.
-    fn producer_id(&self, item_index: usize) -> ProducerId {
+    pub(crate) fn producer_id(&self, item_index: usize) -> ProducerId {
         const BASIS: u128 = 0x6c62_272e_07bb_0142_62b8_2175_6295_c58d;
         const PRIME: u128 = 0x0100_0000_0000_0000_0000_013b;
         let index_bytes = u64::try_from(item_index).unwrap_or(u64::MAX).to_le_bytes();

@@ -217,6 +217,8 @@ features! {
     RECORD_ERASURE = 17, "records that are deleted from the middle of a segment free their space, and are erased";
     /// Older brokers ignore the cursor of a redrive.
     PAGED_REDRIVES = 17, "any number of dead letters can be redriven or dropped at once";
+    /// An older leader would take such a cancellation for a retry.
+    SELECTIVE_CANCELLATION = 17, "jobs can be cancelled only if they have not started, and by their schedule ID";
     FOLLOWER_PACING = crate::raft::FOLLOWER_PACING_LEVEL, "the heaviest writers wait for a follower whose volume is at its limit";
     PRIORITY_OF_FOLLOW_UP_COPIES = 17, "a leader serves the end of a catch-up before its background work";
     /// Older brokers do not report the progress of their index. Two newer ones do so at any level.

@@ -126,15 +126,17 @@ struct RetryJobsBody {
     unfinished_only: Option<bool>,
 }
 
-/// The jobs to cancel. A worker that holds one of them loses its lease.
+/// The jobs to cancel. A worker that holds one of them loses its lease, unless `waiting_only` is set.
 #[derive(Deserialize, JsonSchema)]
 #[schemars(rename = "CancelJobs")]
 #[serde(deny_unknown_fields)]
 struct CancelJobsBody {
-    /// Record positions, such as `orders/0@4`.
+    /// Record positions, such as `orders/0@4`, or schedule IDs of delayed records, such as `3@17`.
     #[serde(deserialize_with = "positions")]
     #[schemars(length(min = 1, max = POSITIONS_MAX), extend("examples" = [["orders/0@4"]]))]
     positions: Vec<String>,
+    /// Do not cancel the jobs that a worker has or has had (default: false).
+    waiting_only: Option<bool>,
 }
 
 document! {
@@ -155,9 +157,13 @@ document! {
         /// The record's position.
         position: String = position,
         /// `retried`: its backoff has ended. `redelivered`: it was finished, and a copy was written for this queue.
-        /// `cancelled`: it is not delivered again. Nothing has changed with `running`, `waiting` and `finished`.
-        /// Null if `error` is present.
+        /// `cancelled`: it is not delivered again. Nothing has changed with `running`, `waiting`, `retrying` and
+        /// `finished`. Null if `error` is present.
         outcome: Option<&'static str> = result.as_ref().ok().copied().map(JobOutcome::name),
+        /// The state in which the job was cancelled: `delayed` or `waiting` if no worker has had it, `running` or
+        /// `retrying`. Absent if it was not cancelled, or the state is unknown.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        previous_state: Option<&'static str> = result.as_ref().ok().copied().and_then(JobOutcome::previous_state),
         /// Why the request failed for this job.
         #[serde(skip_serializing_if = "Option::is_none")]
         error: Option<ProblemDocument> = result.err().map(ProblemDocument::from),
@@ -198,6 +204,8 @@ async fn cancel(
     req: RestRequest,
     body: CancelJobsBody,
 ) -> Result<JsonResponse<JobActionDocument>, HttpProblem> {
-    let request = CancelJobsRequest { queue: req.path_param("queue"), positions: body.positions };
+    let waiting_only = body.waiting_only.unwrap_or(false);
+    let request =
+        CancelJobsRequest { queue: req.path_param("queue"), positions: body.positions, waiting_only };
     Ok(JobActionDocument::from(req.api.queues.cancel_jobs(&req.context, request).await?).into())
 }

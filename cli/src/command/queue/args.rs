@@ -108,13 +108,19 @@ pub(crate) enum QueueSubcommand {
     },
     /// Cancel jobs so that they are not delivered again. Also works for subscriptions
     #[command(
-        after_help = "The records remain in the topic and are not dead-lettered. A worker that is running one of the \
-             jobs loses its lease. If one position fails, the others are still processed; the exit code is \
-             that of the first error.\nExample: altair-cli queue cancel billing orders/3@4711"
+        after_help = "The records remain in the topic and are not dead-lettered. Without --waiting-only, a worker that is \
+             running one of the jobs loses its lease. A RECORD can also be the schedule ID of a delayed record, \
+             before or after it is due. If one position fails, the others are still processed; the exit code is \
+             that of the first error.\n\nExamples:\n  \
+             altair-cli queue cancel billing orders/3@4711 --waiting-only\n  \
+             altair-cli queue cancel billing 3@17"
     )]
     Cancel {
         #[command(flatten)]
         jobs: JobSelectionArgs,
+        /// Do not cancel jobs that a worker has or has had
+        #[arg(long)]
+        waiting_only: bool,
     },
     /// Acknowledge records so that they are not delivered again
     #[command(

@@ -16,8 +16,10 @@ kind! {
     result_row(result: &pb::JobActionResult)
     position: "string", "location of the record, such as orders/3@4711" = result.position;
     outcome: "string or null",
-        "retried, redelivered or cancelled; running, waiting or finished if nothing has changed; null on error"
+        "retried, redelivered or cancelled; running, waiting, retrying or finished if nothing has changed; null on error"
         = result.error.is_none().then_some(&result.outcome);
+    previous_state: "string or null", "state in which the job was cancelled, if known: delayed, waiting, running or retrying"
+        = (!result.previous_state.is_empty()).then_some(&result.previous_state);
     error: "object or null", "code and message"
         = result_error(result).map(|error| json!({ "code": error.code.code(), "message": error.message }));
 }
@@ -36,12 +38,21 @@ pub(super) async fn retry(
     report(context, &response)
 }
 
-pub(super) async fn cancel(context: &CommandContext, jobs: JobSelectionArgs) -> Result<(), CommandFailure> {
+pub(super) async fn cancel(
+    context: &CommandContext,
+    jobs: JobSelectionArgs,
+    waiting_only: bool,
+) -> Result<(), CommandFailure> {
     context.out.exit_if_field_help(&JOB_RESULTS)?;
     let mut request = pb::CancelJobsRequest::default();
     (request.queue, request.positions) = (jobs.name, jobs.positions);
-    let request = context.log_request("Queues/CancelJobs", request);
-    let response = context.client()?.queues().cancel_jobs(request).await?;
+    let response = if waiting_only {
+        let request = context.log_request("Queues/CancelWaitingJobs", request);
+        context.client()?.queues().cancel_waiting_jobs(request).await?
+    } else {
+        let request = context.log_request("Queues/CancelJobs", request);
+        context.client()?.queues().cancel_jobs(request).await?
+    };
     report(context, &response)
 }
 
@@ -73,7 +84,14 @@ fn describe_result(result: &pb::JobActionResult) -> String {
     match result.outcome.as_str() {
         "retried" => "its backoff has ended",
         "redelivered" => "it was finished, so a copy was written for this queue",
-        "cancelled" => "it is not delivered again",
+        "cancelled" => match result.previous_state.as_str() {
+            "delayed" => "it was still delayed, so it does not reach its topic",
+            "waiting" => "it had not started, and is not delivered",
+            "running" => "it is not delivered again, but its worker may still complete it",
+            "retrying" => "it has run before, and is not delivered again",
+            _ => "it is not delivered again, but may have started",
+        },
+        "retrying" => "unchanged: it has run before, and is waiting for another attempt",
         "running" => "unchanged: it is being processed",
         "waiting" => "unchanged: it is waiting for a worker or for its key",
         "finished" => "unchanged: it has already finished",

@@ -35,7 +35,9 @@ pub(crate) async fn run(context: &CommandContext, command: QueueSubcommand) -> R
         QueueSubcommand::Retry { jobs, unfinished_only } => {
             return Box::pin(job_actions::retry(context, jobs, unfinished_only)).await;
         }
-        QueueSubcommand::Cancel { jobs } => return Box::pin(job_actions::cancel(context, jobs)).await,
+        QueueSubcommand::Cancel { jobs, waiting_only } => {
+            return Box::pin(job_actions::cancel(context, jobs, waiting_only)).await;
+        }
         QueueSubcommand::Ack { leases } => return settle(leases, Outcome::Done(true)).await,
         QueueSubcommand::Release { leases, after } => {
             return settle(leases, Outcome::ReleaseAfterMs(u64::from(millis(after)))).await;

@@ -6,6 +6,7 @@ use wire::record::OwnedRecord;
 
 use crate::queues::redelivery_headers::{DEAD_LETTER_IDENTITY_HEADER, RecordIdentity, is_redelivery_header};
 use crate::queues::rejected_parts;
+use crate::records::produce_types::EXPIRES_AT_HEADER;
 
 pub(super) const REASON_HEADER: &str = "altair-dlq-reason";
 pub(super) const ATTEMPTS_HEADER: &str = "altair-dlq-attempts";
@@ -44,6 +45,15 @@ pub struct DeadLetter {
 }
 
 impl DeadLetter {
+    /// Compares the contents, because a recreated topic has different records at the same offsets, and a forged letter
+    /// can name any record.
+    pub(super) fn is_made_from(&self, record: &OwnedRecord) -> bool {
+        let headers = original_headers(record).filter(|(name, _)| name != EXPIRES_AT_HEADER);
+        headers.eq(original_headers(&self.record))
+            && record.key == self.record.key
+            && (record.value == self.record.value || lacks_value(self))
+    }
+
     pub(super) fn from_record(topic: &str, partition: PartitionIndex, record: &OwnedRecord) -> Self {
         let header = |name: &str| {
             let found = record.headers.iter().rev().find(|(header_name, _)| header_name == name);

@@ -14,14 +14,14 @@ use wire::ids::TopicPartition;
 use wire::record::OwnedRecord;
 
 use super::internal_queue::dlq_queue;
-use super::letter::{DeadLetter, OMITTED_HEADER, lacks_value, original_headers};
+use super::letter::{DeadLetter, OMITTED_HEADER, lacks_value};
 use super::listing::{DeadLetterCursor, DeadLetterQuery, MAX_LIMIT};
 use super::redrive_cursor::RedriveCursor;
+use crate::access::audit::pending_entries::ChangeReporter;
 use crate::queues::QueueLayer;
 use crate::queues::redelivery::RedeliveryTarget;
 use crate::queues::redelivery_headers::{RecordIdentity, parse_position};
 use crate::records::idempotency::IdempotencyKey;
-use crate::records::produce_types::EXPIRES_AT_HEADER;
 use crate::topics::reject_internal_topic;
 use crate::{Operation, RequestContext, UnencodedRecord};
 
@@ -92,6 +92,32 @@ impl DeadLetterAction {
     }
 }
 
+/// Counts the dead letters that a request has settled, and keeps its audit entry up to date.
+struct SettledLetterCounter {
+    count: u64,
+    /// The entry's names between the topic and the count.
+    details: Vec<String>,
+    reporter: ChangeReporter,
+}
+
+impl SettledLetterCounter {
+    fn new(request: &RedriveOrDropRequest) -> Self {
+        let queue = Some(&request.query.queue).filter(|queue| !queue.is_empty());
+        let action = if request.redrive { "action/redrive" } else { "action/drop" };
+        let details =
+            queue.map(|queue| format!("queue/{queue}")).into_iter().chain([action.to_owned()]).collect();
+        let mut counter = Self { count: 0, details, reporter: ChangeReporter::default() };
+        counter.add(0);
+        counter
+    }
+
+    fn add(&mut self, letters: usize) {
+        self.count += letters as u64;
+        let details = self.details.iter().cloned().chain([format!("letters/{}", self.count)]);
+        self.reporter.report(details.collect(), None);
+    }
+}
+
 impl QueueLayer {
     /// Redrives dead letters to their original topics, or drops them.
     ///
@@ -103,17 +129,17 @@ impl QueueLayer {
         request: RedriveOrDropRequest,
     ) -> BoxFuture<'_, Result<RedriveOrDropResponse, ApiError>> {
         let admitted = self.access.admit(context, Operation::SettleDeadLetters, &[&request.query.topic]);
-        let DeadLetterQuery { topic, queue, .. } = &request.query;
-        let names =
-            std::iter::once(topic.clone()).chain((!queue.is_empty()).then(|| format!("queue/{queue}")));
-        let admitted = admitted.map(|audit| audit.with_resources(&self.access, names));
-        self.access.run_admitted(admitted, self.settle_selection(context.clone(), request))
+        let settled = SettledLetterCounter::new(&request);
+        let admitted =
+            admitted.map(|audit| audit.unless_dry_run(request.dry_run).with_reporter(&settled.reporter));
+        self.access.run_admitted(admitted, self.settle_selection(context.clone(), request, settled))
     }
 
     async fn settle_selection(
         &self,
         context: RequestContext,
         mut request: RedriveOrDropRequest,
+        mut settled: SettledLetterCounter,
     ) -> Result<RedriveOrDropResponse, ApiError> {
         let deadline = context.deadline;
         let until_ms = Some(request.query.until_ms).filter(|until_ms| *until_ms != 0);
@@ -149,16 +175,24 @@ impl QueueLayer {
                     next = first_position(chunk);
                     break;
                 }
-                if !request.dry_run {
-                    match self.settle_chunk(&queue, chunk, &action, deadline).await {
+                if request.dry_run {
+                    settled.add(chunk.len());
+                } else {
+                    match self.settle_chunk(&context, &queue, chunk, &action, &mut settled).await {
                         Err(error) if affects_one_letter(&error) => {
                             (not_redriven, cursor.failed_chunk) = (Some(error), first_position(chunk));
+                        }
+                        // The caller gets the count, and its next request gets the error.
+                        Err(error)
+                            if error.code == ErrorCode::QuotaExceeded && is_paged && settled.count > 0 =>
+                        {
+                            (next, remaining) = (first_position(chunk), 0);
+                            break;
                         }
                         result => result?,
                     }
                 }
-                (response.letters, remaining) =
-                    (response.letters + chunk.len() as u64, remaining - chunk.len());
+                remaining -= chunk.len();
             }
             (is_done, cursor.position) = (next.is_none(), next.unwrap_or_default());
             if !is_done && (remaining == 0 || must_pause()) {
@@ -174,7 +208,7 @@ impl QueueLayer {
             for letter in letters.iter().filter(|_| request.redrive) {
                 self.check_redrive(&context, letter, &action)?;
             }
-            self.settle_chunk(&queue, &letters, &action, deadline).await?;
+            self.settle_chunk(&context, &queue, &letters, &action, &mut settled).await?;
             let error = ApiError::new(ErrorCode::Conflict, "some dead letters could not be redriven");
             not_redriven = Some(error.hint("repeat the redrive for those that remain"));
         }
@@ -183,6 +217,7 @@ impl QueueLayer {
                 |reader: &str| request.query.queue.is_empty() && queues.iter().any(|name| name != reader);
             response.warnings.extend(self.copy_warnings(&context, &topic, &gets_other_letters));
         }
+        response.letters = settled.count;
         not_redriven.filter(|_| is_done).map_or(Ok(response), Err)
     }
 
@@ -233,10 +268,11 @@ impl QueueLayer {
     /// others failed.
     async fn settle_chunk(
         &self,
+        context: &RequestContext,
         queue: &QueueDefinition,
         letters: &[DeadLetter],
         action: &DeadLetterAction,
-        deadline: Instant,
+        settled: &mut SettledLetterCounter,
     ) -> Result<(), ApiError> {
         let mut sent = Vec::new();
         for sequence in action.sequences(letters) {
@@ -245,7 +281,7 @@ impl QueueLayer {
                 for letter in sequence {
                     let result = match action {
                         DeadLetterAction::Drop => Ok(()),
-                        _ => self.redrive_letter(queue, letter, action, deadline).await,
+                        _ => self.redrive_letter(context, queue, letter, action).await,
                     };
                     let ends_request = result.as_ref().is_err_and(|error| !affects_one_letter(error));
                     results.push((letter, result));
@@ -267,23 +303,25 @@ impl QueueLayer {
             }
         }
         for (tp, offsets) in acked {
-            self.force_ack(&queue.name.0, &tp, offsets, deadline).await?;
+            let count = offsets.len();
+            self.force_ack(&queue.name.0, &tp, offsets, context.deadline).await?;
+            settled.add(count);
         }
         failure.map_or(Ok(()), Err)
     }
 
     async fn redrive_letter(
         &self,
+        context: &RequestContext,
         queue: &QueueDefinition,
         letter: &DeadLetter,
         action: &DeadLetterAction,
-        deadline: Instant,
     ) -> Result<(), ApiError> {
         let (tp, _) = parse_origin(letter)?;
-        let OwnedRecord { key, mut value, mut headers, offset, .. } = letter.record.clone();
+        let OwnedRecord { key, mut value, mut headers, .. } = letter.record.clone();
         let mut identity = letter.identity.clone();
         if lacks_value(letter) || action.lacks_identity(letter) {
-            match self.read_original(letter, deadline).await? {
+            match self.read_original(letter, context.deadline).await? {
                 Some(original) => {
                     identity = Some(RecordIdentity::new(&tp.topic, tp.partition, &original));
                     value = original.value;
@@ -299,9 +337,7 @@ impl QueueLayer {
             origin: identity.as_ref().map_or_else(|| letter.origin.clone(), RecordIdentity::position),
             timestamp_ms: identity.map(|identity| identity.timestamp_ms),
         });
-        // The key includes the queue id, because a recreated dead-letter topic reuses the same offsets.
-        let dedup_key = format!("again:{}:{}@{offset}", queue.id.0, letter.topic_partition.partition);
-        self.append_copy(&tp, record, target, IdempotencyKey::for_source(&dedup_key, &letter.record)?).await
+        self.append_copy(context, &tp, record, target, redrive_key(queue, letter)?).await
     }
 
     /// Reads the record that a dead letter was made from, if it still exists.
@@ -317,13 +353,18 @@ impl QueueLayer {
             }
             result => result?,
         };
-        // A recreated topic has different records at the same offsets, and a forged letter can name any record.
-        let headers = original_headers(&record).filter(|(name, _)| name != EXPIRES_AT_HEADER);
-        let is_same = headers.eq(original_headers(&letter.record))
-            && record.key == letter.record.key
-            && (record.value == letter.record.value || lacks_value(letter));
-        Ok(is_same.then_some(record))
+        Ok(letter.is_made_from(&record).then_some(record))
     }
+}
+
+/// The idempotency key of a dead letter's copy. It includes the id of the internal queue, because a recreated
+/// dead-letter topic reuses the same offsets.
+pub(crate) fn redrive_key(
+    letter_queue: &QueueDefinition,
+    letter: &DeadLetter,
+) -> Result<IdempotencyKey, ApiError> {
+    let (partition, offset) = (letter.topic_partition.partition, letter.record.offset);
+    IdempotencyKey::for_source(&format!("again:{}:{partition}@{offset}", letter_queue.id.0), &letter.record)
 }
 
 fn first_position(letters: &[DeadLetter]) -> Option<DeadLetterCursor> {

@@ -34,6 +34,8 @@ use wire::topic_name;
 use crate::queues::QueueLayer;
 use crate::queues::request_response_types::{LeasedRecord, ReceiveRequest, RequestedSettlement, Settlement};
 use crate::queues::runtime::actor::command::QueueCommand;
+use crate::queues::runtime::due_record_order::{DueRecordQueues, OrderingKey};
+use crate::queues::schedule_id::due_key;
 use crate::records::idempotency::IdempotencyKey;
 use crate::records::produce_types::ProduceWriteOptions;
 use crate::records::produce_types::TARGET_TOPIC_ID_HEADER;
@@ -411,7 +413,7 @@ impl QueueLayer {
         {
             return DueRecordWriteOutcome::Park((target.id, topic));
         }
-        let key = format!("due:{}@{}", leased.partition, leased.record.offset);
+        let key = due_key(leased.partition, leased.record.offset.0);
         let written =
             self.records.write_internal_record(&topic, partition, record, (&key, Some(&leased.record))).await;
         // A record that its topic rejects is the client's fault, which `explain` reports separately.

@@ -70,6 +70,12 @@ impl Replica {
         if (first_ms..=last_ms).contains(&producer_ms) { producer_ms } else { last_ms }
     }
 
+    /// Returns the base offset of a known producer's last batch.
+    #[must_use]
+    pub fn last_batch_offset(&self, producer: ProducerId) -> Option<Offset> {
+        self.core().log.lock().log.producers().last_batch_offset(producer)
+    }
+
     /// Returns the state of all known producers.
     #[must_use]
     pub fn producers(&self) -> Vec<ProducerDescription> {

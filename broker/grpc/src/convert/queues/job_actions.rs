@@ -12,7 +12,10 @@ pub(crate) fn job_action_response(
         let mut result = pb::JobActionResult::default();
         result.position = position;
         match outcome {
-            Ok(outcome) => result.outcome = outcome.name().to_owned(),
+            Ok(outcome) => {
+                result.outcome = outcome.name().to_owned();
+                result.previous_state = outcome.previous_state().unwrap_or_default().to_owned();
+            }
             Err(error) => result.error = Some(error.into()),
         }
         response.results.push(result);

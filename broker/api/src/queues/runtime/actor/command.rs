@@ -95,6 +95,8 @@ pub(crate) struct JobChange {
     pub(crate) partition: TopicIdPartition,
     pub(crate) offsets: Vec<u64>,
     pub(crate) action: JobAction,
+    /// For a cancellation, the first offset that was written under this leader.
+    pub(crate) epoch_start: u64,
     pub(crate) outcomes: oneshot::Sender<Vec<JobOutcome>>,
     /// Gets the result of the write, or is dropped if there is nothing to write.
     pub(crate) written: ItemResultsSender,

@@ -23,6 +23,7 @@ use crate::queues::runtime::actor::partition_leader_state::{
 };
 use crate::queues::runtime::actor::settle::{SettlementWriteStatus, apply_settlement};
 use crate::queues::runtime::delayed_record_delivery;
+use crate::queues::schedule_id::DUE_REASON;
 
 impl QueueTask {
     pub(super) fn handle_command(&mut self, command: QueueCommand) {
@@ -134,8 +135,9 @@ impl QueueTask {
                 Some(all) if all.iter().all(|is_cancellable| *is_cancellable) => {
                     force_ack(partition, offsets, response)
                 }
-                Some(_) => response.complete(Err(delayed_record_delivery::not_cancellable(&tp, &offsets)
-                    .reason("the delayed record has already reached its delivery time"))),
+                Some(_) => response.complete(Err(
+                    delayed_record_delivery::not_cancellable(&tp, &offsets).reason(DUE_REASON)
+                )),
                 None if partition.init_failed || partition.backoff_until.is_some() => {
                     response.complete(Err(not_leader_error()))
                 }

@@ -10,6 +10,7 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::TopicIdPartition;
 
+use super::unknown_leases::UnknownLeaseWindow;
 use super::{QueueTask, lease_transfer, partition_io};
 use crate::queues::runtime::actor::io_completion::{
     InFlightAckStateWrite, QueueIoCompletion, UndeliveredReason, UndeliveredRecords,
@@ -95,7 +96,10 @@ impl QueueTask {
         let Some(partition) = self.current_partition(id, generation) else { return };
         partition.in_flight.initializing = false;
         match state {
-            Ok(LoadedAckState { ack_state: mut state, epoch }) => {
+            Ok(LoadedAckState { ack_state: mut state, epoch, is_new }) => {
+                if is_new {
+                    partition.unknown_leases = UnknownLeaseWindow::closed(epoch);
+                }
                 (partition.epoch, partition.seeks) = (epoch, state.seeks);
                 let issued = partition.replica.last_lease.load(Ordering::Relaxed);
                 let last_lease = issued.max(u64::from(epoch.0) << 32);

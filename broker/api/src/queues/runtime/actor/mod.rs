@@ -24,6 +24,7 @@ mod rate_limiting;
 mod rate_permits;
 pub(crate) mod settle;
 pub(crate) mod supervisor;
+pub(crate) mod unknown_leases;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;

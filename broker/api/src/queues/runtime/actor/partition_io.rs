@@ -67,6 +67,11 @@ async fn load_ack_state(
     let deadline = Instant::now() + ACK_STATE_TIMEOUT;
     let mut changes = Vec::new();
     if !replica.has_ack_state(queue.id) {
+        // A new leader may not have applied the entry that created the ack state.
+        replica.read_index(deadline).await?;
+    }
+    let is_new = !replica.has_ack_state(queue.id);
+    if is_new {
         // A partition that was created after the queue is read from its start.
         let next_group = queue.settings.next_group_by_topic.get(topic).copied();
         let predates_queue = replica.group().0 < next_group.unwrap_or(queue.settings.next_group);
@@ -87,7 +92,7 @@ async fn load_ack_state(
         replica.propose_ack_changes(&[(queue.id, AckChange::TransferLeases(Vec::new()))], deadline).await?;
     }
     if replica.leader_epoch() == epoch {
-        Ok(LoadedAckState { ack_state, epoch })
+        Ok(LoadedAckState { ack_state, epoch, is_new })
     } else {
         Err(not_leader_error())
     }

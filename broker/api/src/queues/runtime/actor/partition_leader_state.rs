@@ -22,6 +22,7 @@ use wire::ids::{LeaderEpoch, TopicIdPartition, TopicPartition};
 
 use super::filter_scanner::{FilterScannerHandle, FilterWatch};
 use super::partition_memory::{PartitionMemory, QueueMemory};
+use super::unknown_leases::UnknownLeaseWindow;
 use crate::queues::lease_token::LeaseToken;
 use crate::queues::request_response_types::RequestedSettlement;
 
@@ -68,6 +69,7 @@ pub(crate) struct QueuePartitionLeaderState {
     pub(crate) filter_watch: Option<FilterWatch>,
     pub(crate) dead_letters: VecDeque<PendingDeadLetter>,
     pub(crate) lease_transfer: LeaseTransferState,
+    pub(crate) unknown_leases: UnknownLeaseWindow,
     /// Postpones leader balancing while workers hold leases that cannot be transferred.
     pub(crate) balancing_guard: Option<OwnedRwLockReadGuard<()>>,
     /// Each delivery in flight holds a clone.
@@ -205,6 +207,8 @@ impl LeaseTransferState {
 pub(crate) struct LoadedAckState {
     pub(crate) ack_state: AckState,
     pub(crate) epoch: LeaderEpoch,
+    /// True if the queue has had no dispatcher in this partition.
+    pub(crate) is_new: bool,
 }
 
 /// Which operations are in flight for a partition.
@@ -348,6 +352,7 @@ impl QueuePartitionLeaderState {
         Self {
             id,
             topic,
+            unknown_leases: UnknownLeaseWindow::open(&replica),
             replica,
             leader_check: Arc::default(),
             dispatcher: None,
@@ -384,6 +389,7 @@ impl QueuePartitionLeaderState {
     /// Discards the dispatcher because the ack state is uncertain, and fails the buffered changes.
     pub(crate) fn reset_dispatcher(&mut self, error: &ApiError) {
         (self.dispatcher, self.filter_watch) = (None, None);
+        self.unknown_leases = UnknownLeaseWindow::open(&self.replica);
         self.generation = self.generations.fetch_add(1, Ordering::Relaxed);
         // In-flight operations belong to the old dispatcher, except for the log watch.
         self.in_flight = PartitionOpsInFlight {
