@@ -96,7 +96,7 @@ test("jobs come first, and can be filtered, retried and canceled", testOptions, 
   await link("Waiting 1").click();
   await button("Cancel bills/0@1").click();
   await button("Cancel job").click();
-  await page.getByText("bills/0@1 was cancelled.").waitFor();
+  await page.getByText("bills/0@1 was cancelled before it started.").waitFor();
   await pollUntilVisible(link("Waiting 0"));
 
   await link("Retrying 1").click();

@@ -8,7 +8,7 @@ import (
 	"net/url"
 )
 
-// JobOutcome is the result of [Client.RetryJob].
+// JobOutcome is the result of [Client.RetryJob] or [Client.CancelWaitingJob].
 type JobOutcome string
 
 const (
@@ -20,10 +20,12 @@ const (
 	JobRunning JobOutcome = "running"
 	// JobWaiting means that nothing has changed, because the job waits for a worker or for its key.
 	JobWaiting JobOutcome = "waiting"
-	// JobFinished means that [Client.RetryUnfinishedJob] has left a finished job alone.
+	// JobFinished means that nothing has changed, because the job is finished.
 	JobFinished JobOutcome = "finished"
-
-	jobCancelled JobOutcome = "cancelled"
+	// JobRetrying means that nothing has changed, because the job has run before and waits for another attempt.
+	JobRetrying JobOutcome = "retrying"
+	// JobCancelled means that the job is not delivered again.
+	JobCancelled JobOutcome = "cancelled"
 )
 
 // Position returns the message's position, such as "jobs/5@8". It is empty if the receipt has no offset.
@@ -50,10 +52,16 @@ func (c *Client) RetryUnfinishedJob(ctx context.Context, queue, position string)
 	return c.actOnJob(ctx, "retry", queue, position, object{"unfinished_only": true})
 }
 
-// CancelJob acknowledges a job without a lease. It returns false if the job was already finished.
+// CancelWaitingJob cancels a job unless it has started. The job is a position, or the [Receipt.ScheduleID] of a delayed
+// job, which also works once that is due. It returns [JobCancelled], [JobRunning], [JobRetrying] or [JobFinished].
+func (c *Client) CancelWaitingJob(ctx context.Context, queue, job string) (JobOutcome, error) {
+	return c.actOnJob(ctx, "cancel", queue, job, object{"waiting_only": true})
+}
+
+// CancelJob cancels a job by its position or schedule ID, even if it is running. It returns false if the job was already finished.
 func (c *Client) CancelJob(ctx context.Context, queue, position string) (bool, error) {
 	outcome, err := c.actOnJob(ctx, "cancel", queue, position, object{})
-	return outcome == jobCancelled, err
+	return outcome == JobCancelled, err
 }
 
 // CancelDelayed cancels the delayed message with this [Receipt.ScheduleID]. It returns false if the message is due,
@@ -92,7 +100,7 @@ func (c *Client) actOnJob(ctx context.Context, action, queue, position string, b
 		return "", errors.New("altair: the name of the queue is empty")
 	}
 	if position == "" {
-		return "", errors.New("altair: the position is empty; to cancel a delayed message, call CancelDelayed")
+		return "", errors.New("altair: the position is empty; to cancel a delayed message, pass its ScheduleID or call CancelDelayed")
 	}
 	body["positions"] = []string{position}
 	var response jobActionDocument

@@ -39,6 +39,30 @@ func TestJobActions(t *testing.T) {
 		wantEqual(t, storedCount(t, client, "jobs"), 3)
 	})
 
+	t.Run("only waiting jobs", func(t *testing.T) {
+		createTopic(t, client, "parcels", 1)
+		must(t, client.Request(ctx, "POST", "/queues", fields{"name": "packing", "topics": []string{"parcels"}, "lease": "1h"}, nil))
+		cancel := func(job string) altair.JobOutcome {
+			outcome, err := client.CancelWaitingJob(ctx, "packing", job)
+			must(t, err)
+			return outcome
+		}
+		schedule := func(delay time.Duration) string {
+			receipts, err := client.ProduceBatch(ctx, "parcels", make([]altair.Message, 1), altair.WithDelay(delay))
+			must(t, err)
+			return receipts[0].ScheduleID
+		}
+		running := schedule(time.Millisecond)
+		must(t, client.Request(ctx, "POST", "/queues/packing/receive", fields{"wait": "20s"}, nil))
+		wantEqual(t, cancel(running), altair.JobRunning)
+		waiting, err := client.Produce(ctx, altair.Message{Topic: "parcels"})
+		must(t, err)
+		for _, job := range []string{waiting.Position(), schedule(time.Millisecond), schedule(time.Hour)} {
+			wantEqual(t, cancel(job), altair.JobCancelled)
+		}
+		wantEqual(t, cancel(waiting.Position()), altair.JobFinished)
+	})
+
 	t.Run("delayed", func(t *testing.T) {
 		createTopic(t, client, "reminders", 1)
 		reminders, err := client.ProduceBatch(ctx, "reminders", make([]altair.Message, 2), altair.WithDelay(time.Hour))

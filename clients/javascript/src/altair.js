@@ -219,13 +219,23 @@ export class Altair {
   }
 
   /**
-   * Acknowledges a job without a lease. Resolves to false if it was already finished.
+   * Cancels a job, even if it is running. Resolves to false if it was already finished.
    * @param {string} queue
    * @param {import("./job-actions.js").Position} position
    * @returns {Promise<boolean>}
    */
   async cancelJob(queue, position) {
     return (await this.#actOnJob(jobActionRequest("cancel", queue, position))) === "cancelled";
+  }
+
+  /**
+   * Cancels a job unless it has started. The receipt or `schedule_id` of a delayed job also works once it is due.
+   * @param {string} queue
+   * @param {import("./job-actions.js").Position} job
+   * @returns {Promise<import("./job-actions.js").CancelOutcome>}
+   */
+  async cancelWaitingJob(queue, job) {
+    return this.#actOnJob(jobActionRequest("cancel", queue, job, { waiting_only: true }));
   }
 
   /**

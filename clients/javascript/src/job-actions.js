@@ -7,12 +7,17 @@ import { pathSegment } from "./serialize.js";
 /**
  * A receipt, a message, or text such as `jobs/5@8`.
  *
- * @typedef {string | { topic: string, partition: number, offset: number | null }} Position
+ * @typedef {string | { topic: string, partition: number, offset: number | null, schedule_id?: string }} Position
  */
 /**
  * `retried` ends a backoff, and `redelivered` repeats a finished job. The others are states of a job that is left alone.
  *
  * @typedef {"retried" | "redelivered" | "running" | "waiting" | "finished"} RetryOutcome
+ */
+/**
+ * All but `cancelled` are states of a job that is left alone, because it has started.
+ *
+ * @typedef {"cancelled" | "running" | "retrying" | "finished"} CancelOutcome
  */
 
 /**
@@ -24,7 +29,8 @@ import { pathSegment } from "./serialize.js";
  */
 export function jobActionRequest(action, queue, position, fields) {
   const path = `/queues/${pathSegment("queue", queue)}/jobs/${action}`;
-  const body = JSON.stringify({ positions: [formatPosition(position)], ...fields });
+  const scheduleId = action === "cancel" && typeof position === "object" && position?.schedule_id;
+  const body = JSON.stringify({ positions: [scheduleId || formatPosition(position)], ...fields });
   return { method: "POST", path, body, headers: {}, shape: isJobActionResult, isIdempotent: false };
 }
 
@@ -52,8 +58,7 @@ export function rethrowWithUpgradeHint(error) {
 /** @param {Position} position */
 function formatPosition(position) {
   if (typeof position === "string") return position;
-  if (position?.offset === null)
-    throw new TypeError("the receipt has no offset; to cancel a delayed message, call cancelDelayed()");
+  if (position?.offset === null) throw new TypeError("the receipt has no offset, so the job has no position");
   if (typeof position?.topic !== "string" || ![position.partition, position.offset].every(Number.isSafeInteger))
     throw new TypeError('the position must have a topic, a partition and an offset, or be text such as "jobs/5@8"');
   return `${position.topic}/${position.partition}@${position.offset}`;

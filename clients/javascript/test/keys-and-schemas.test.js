@@ -270,10 +270,24 @@ test("a job is retried and cancelled by its receipt, and never twice by one call
   assert.equal((await altair.request("GET", "/topics/jobs/messages")).messages.length, 3);
 });
 
+test("only a job that has not started is cancelled, also by the receipt of a delayed message", options, async () => {
+  await altair.createTopic({ name: "parcels", partitions: 1 });
+  await altair.request("POST", "/queues", { name: "packing", topics: ["parcels"], lease: "1h" });
+  const running = await altair.produce({ topic: "parcels", value: "running", delay: "1ms" });
+  await altair.request("POST", "/queues/packing/receive", { wait: "20s" });
+  assert.equal(await altair.cancelWaitingJob("packing", running), "running");
+  for (const fields of [{}, { delay: "1ms" }, { delay: "1h" }]) {
+    const job = await altair.produce({ topic: "parcels", value: "waiting", ...fields });
+    assert.equal(await altair.cancelWaitingJob("packing", job), "cancelled");
+  }
+  assert.equal(await altair.cancelJob("packing", String(running.schedule_id)), true);
+  assert.equal(await altair.cancelWaitingJob("packing", "parcels/0@0"), "finished");
+});
+
 test("a delayed message is cancelled once, and a lost response does not report it as due", options, async (context) => {
   const schedule = () => altair.produce({ topic: "orders", value: "reminder", delay: "1h" });
   const reminder = await schedule();
-  await assert.rejects(altair.cancelJob("mail", reminder), /cancelDelayed/);
+  await assert.rejects(altair.retryJob("mail", reminder), /no position/);
   await assert.rejects(altair.cancelDelayed({}), /cancelJob/);
   assert.equal(await altair.cancelDelayed(reminder), true);
   assert.equal(await altair.cancelDelayed(String(reminder.schedule_id)), false);

@@ -220,12 +220,19 @@ export declare class Altair {
         unfinishedOnly?: boolean;
     }): Promise<import("./job-actions.js").RetryOutcome>;
     /**
-     * Acknowledges a job without a lease. Resolves to false if it was already finished.
+     * Cancels a job, even if it is running. Resolves to false if it was already finished.
      * @param {string} queue
      * @param {import("./job-actions.js").Position} position
      * @returns {Promise<boolean>}
      */
     cancelJob(queue: string, position: import("./job-actions.js").Position): Promise<boolean>;
+    /**
+     * Cancels a job unless it has started. The receipt or `schedule_id` of a delayed job also works once it is due.
+     * @param {string} queue
+     * @param {import("./job-actions.js").Position} job
+     * @returns {Promise<import("./job-actions.js").CancelOutcome>}
+     */
+    cancelWaitingJob(queue: string, job: import("./job-actions.js").Position): Promise<import("./job-actions.js").CancelOutcome>;
     /**
      * Cancels a delayed message. Resolves to false if it is due, already cancelled or unknown.
      * @param {string | { schedule_id?: string }} delayed The message's receipt, or its `schedule_id`.

@@ -2,17 +2,24 @@ export type Position = string | {
     topic: string;
     partition: number;
     offset: number | null;
+    schedule_id?: string;
 };
 export type RetryOutcome = "retried" | "redelivered" | "running" | "waiting" | "finished";
+export type CancelOutcome = "cancelled" | "running" | "retrying" | "finished";
 /**
  * A receipt, a message, or text such as `jobs/5@8`.
  *
- * @typedef {string | { topic: string, partition: number, offset: number | null }} Position
+ * @typedef {string | { topic: string, partition: number, offset: number | null, schedule_id?: string }} Position
  */
 /**
  * `retried` ends a backoff, and `redelivered` repeats a finished job. The others are states of a job that is left alone.
  *
  * @typedef {"retried" | "redelivered" | "running" | "waiting" | "finished"} RetryOutcome
+ */
+/**
+ * All but `cancelled` are states of a job that is left alone, because it has started.
+ *
+ * @typedef {"cancelled" | "running" | "retrying" | "finished"} CancelOutcome
  */
 /**
  * @param {"retry" | "cancel"} action

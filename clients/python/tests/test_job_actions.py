@@ -23,6 +23,22 @@ def test_cancelling_a_job_frees_its_key(client, queue):
         client.cancel_job(queue, f"{queue}/0@99")
 
 
+def test_only_a_job_that_has_not_started_is_cancelled(client, queue):
+    running = client.produce(queue, "running")
+    lease = receive(client, queue)["lease"]
+    due = client.produce(queue, "due", delay="1ms")
+    wait_for(lambda: len(client.request("GET", f"/topics/{queue}/messages")["messages"]) == 2)
+    waiting, delayed = client.produce(queue, "waiting"), client.produce(queue, "delayed", delay="1h")
+    assert client.cancel_waiting_job(queue, running) == "running"
+    for job in (waiting, due, delayed.schedule_id):
+        assert client.cancel_waiting_job(queue, job) == "cancelled"
+    assert not client.cancel_job(queue, due)
+    client.request("POST", f"/queues/{queue}/settle", {"done": [lease]})
+    assert client.cancel_waiting_job(queue, running) == "finished"
+    with pytest.raises(AltairError, match="ALT-8107"):
+        client.cancel_waiting_job(queue, delayed)
+
+
 def test_a_retry_ends_a_delay_or_redelivers(client, queue):
     job = client.produce(queue, "job")
     delivery = receive(client, queue)
@@ -49,8 +65,8 @@ def test_a_delayed_record_is_cancelled_once(url, topic):
     async def main():
         async with AsyncClient(url) as client:
             reminder = await client.produce(topic, "reminder", delay="1h")
-            with pytest.raises(ValueError, match="cancel_delayed"):
-                await client.cancel_job(topic, reminder)
+            with pytest.raises(ValueError, match="no position"):
+                await client.retry_job(topic, reminder)
             with pytest.raises(ValueError, match="cancel_job"):
                 await client.cancel_delayed(await client.produce(topic, "job"))
             assert await client.cancel_delayed(reminder)

@@ -9,7 +9,7 @@ from . import _responses
 from ._broker_pool import BrokerPool, ClientOptions, Metrics, Request
 from ._encoding import Json, encode_json, path_segment, to_bytes
 from ._errors import AltairError, BatchError
-from ._job_actions import Position, delayed_record_path, format_position
+from ._job_actions import Position, delayed_record_path, format_position, format_position_or_schedule_id
 from ._key_requests import DeleteOptions, GetOptions, Key, PutOptions, build_get, build_list, build_write
 from ._message import Message, QueueMessage
 from ._producer.calls import ProduceCall
@@ -106,11 +106,22 @@ class AsyncClient:
         Returns "retried" or "redelivered", or the state of a job that is left alone: "running", "waiting" or,
         with `unfinished_only`, "finished". The request is not repeated after an unknown outcome.
         """
-        return await self._act_on_job("retry", queue, position, unfinished_only=unfinished_only)
+        return await self._act_on_job(
+            "retry", queue, format_position(position), unfinished_only=unfinished_only
+        )
 
     async def cancel_job(self, queue: str, position: Position) -> bool:
-        """Acknowledge a job without a lease. Return False if it was already finished."""
-        return await self._act_on_job("cancel", queue, position) == "cancelled"
+        """Cancel a job, even if it is running. Return False if it was already finished."""
+        return (
+            await self._act_on_job("cancel", queue, format_position_or_schedule_id(position)) == "cancelled"
+        )
+
+    async def cancel_waiting_job(self, queue: str, job: Position) -> str:
+        """Cancel a job unless it has started. A delayed job's receipt or ID also works once it is due.
+
+        Returns "cancelled", or the state of a job that is left alone: "running", "retrying" or "finished".
+        """
+        return await self._act_on_job("cancel", queue, format_position_or_schedule_id(job), waiting_only=True)
 
     async def cancel_delayed(self, schedule_id: str | Receipt) -> bool:
         """Cancel a delayed record. Return False if it is due, already cancelled or unknown."""
@@ -119,10 +130,10 @@ class AsyncClient:
             return True
         return False
 
-    async def _act_on_job(self, action: str, queue: str, position: Position, **fields: object) -> str:
+    async def _act_on_job(self, action: str, queue: str, job: str, **fields: object) -> str:
         # Not idempotent: a second retry can run the job again, and a second cancellation reports "finished".
         path = f"/queues/{path_segment(queue)}/jobs/{action}"
-        body = {"positions": [format_position(position)], **fields}
+        body = {"positions": [job], **fields}
         try:
             (result,) = (await self._call("POST", path, body, _responses.JOB_ACTION))["results"]
         except AltairError as error:

@@ -82,8 +82,15 @@ class Client:
         return run(self._client.retry_job(queue, position, unfinished_only=unfinished_only))
 
     def cancel_job(self, queue: str, position: Position) -> bool:
-        """Acknowledge a job without a lease. Return False if it was already finished."""
+        """Cancel a job, even if it is running. Return False if it was already finished."""
         return run(self._client.cancel_job(queue, position))
+
+    def cancel_waiting_job(self, queue: str, job: Position) -> str:
+        """Cancel a job unless it has started. A delayed job's receipt or ID also works once it is due.
+
+        Returns "cancelled", or the state of a job that is left alone: "running", "retrying" or "finished".
+        """
+        return run(self._client.cancel_waiting_job(queue, job))
 
     def cancel_delayed(self, schedule_id: str | Receipt) -> bool:
         """Cancel a delayed record. Return False if it is due, already cancelled or unknown."""

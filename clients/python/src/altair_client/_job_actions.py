@@ -15,8 +15,12 @@ def format_position(job: Position) -> str:
     if not isinstance(job, Receipt | Message):
         raise TypeError('the position must be a Receipt, a Message or text such as "jobs/5@8"')
     if job.offset is None:
-        raise ValueError("the receipt has no offset; to cancel a delayed record, call cancel_delayed")
+        raise ValueError("the receipt has no offset, so the job has no position")
     return f"{job.topic}/{job.partition}@{job.offset}"
+
+
+def format_position_or_schedule_id(job: Position) -> str:
+    return job.schedule_id if isinstance(job, Receipt) and job.schedule_id else format_position(job)
 
 
 def delayed_record_path(record: str | Receipt) -> str:
