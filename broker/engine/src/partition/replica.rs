@@ -234,13 +234,15 @@ impl Replica {
         let mut failed: Option<ApiError> = None;
         // Without a majority, or on a broker that has withdrawn, the outcome may stay unknown for long. Kafka responses
         // are ordered, so waiting for it would also hold up the producer's other partitions.
-        let gives_up = || {
-            is_idempotent && self.has_successor()
-                || self.core.lacks_majority()
-                || !self.core.groups.peers().service_state(self.core.broker).serves_clients()
+        let reason_to_give_up = || {
+            if self.core.lacks_majority() {
+                return Some(self.core.no_majority_error());
+            }
+            let has_withdrawn = !self.core.groups.peers().service_state(self.core.broker).serves_clients();
+            (has_withdrawn || is_idempotent && self.has_successor()).then(|| self.core.not_leader_error(None))
         };
         for handle in queued {
-            match await_chunk(handle, deadline, gives_up).await {
+            match await_chunk(handle, deadline, reason_to_give_up).await {
                 Ok(result) => receipt.add(result),
                 Err(error) if failed.is_none() || !error.definite() => failed = Some(error),
                 Err(_) => {}
@@ -341,27 +343,28 @@ impl Replica {
     }
 }
 
-/// Waits for the result of one chunk. If the deadline passes or the caller `gives_up`, the chunk is withdrawn unless
-/// it was already proposed.
+/// Waits for the result of one chunk. If the deadline passes or there is a reason to give up, the chunk is withdrawn
+/// unless it was already proposed.
 async fn await_chunk(
     mut queued: ProduceChunkHandle,
     deadline: Instant,
-    gives_up: impl Fn() -> bool,
+    reason_to_give_up: impl Fn() -> Option<ApiError>,
 ) -> Result<WrittenBatchPosition, ApiError> {
     const CHECK_INTERVAL: Duration = Duration::from_millis(250);
-    let response = loop {
+    let rejection = loop {
         let until = deadline.min(Instant::now() + CHECK_INTERVAL);
-        let response = timeout_at(until, &mut queued.response).await;
-        if response.is_ok() || until == deadline || gives_up() {
-            break response;
+        match timeout_at(until, &mut queued.response).await {
+            Ok(Ok(response)) => return response,
+            Ok(Err(_)) => return Err(outcome_unknown("the replica stopped before the outcome was known")),
+            Err(_) if until == deadline => break timeout_error(),
+            Err(_) if let Some(reason) = reason_to_give_up() => break reason,
+            Err(_) => {}
         }
     };
-    match response {
-        Ok(Ok(response)) => response,
-        Ok(Err(_)) => Err(outcome_unknown("the replica stopped before the outcome was known")),
-        Err(_) if queued.ticket.withdraw() => Err(timeout_error()),
-        Err(_) => Err(outcome_unknown("timed out while the batches were being replicated")),
+    if queued.ticket.withdraw() {
+        return Err(rejection);
     }
+    Err(outcome_unknown("timed out while the batches were being replicated"))
 }
 
 impl ProduceReceipt {
