@@ -104,16 +104,22 @@ class Probes:
         tls = grpc.ssl_channel_credentials(*(file.read_bytes() for file in self.files))
         request = FetchRequest(partitions=[PartitionFetch(topic=FEED_TOPIC, partition=p) for p in PARTITIONS])
         options = [("grpc.use_local_subchannel_pool", 1), ("grpc.enable_http_proxy", 0)]
-        headers, errors = tuple(self.credential.headers.items()), []
+        headers = tuple(self.credential.headers.items())
         with grpc.secure_channel(f"127.0.0.1:{self.ports['grpc']}", tls, options) as channel:
-            try:
-                for response in BrokerStub(channel).FetchStream(request, metadata=headers):
-                    errors += [str(found.error) for found in response.partitions if found.HasField("error")]
-                    if any(found.batches for found in response.partitions):
-                        yield
-            except grpc.RpcError as error:
-                errors.append(str(error))
-        require_refusal(errors)
+            while True:
+                errors: list[str] = []
+                try:
+                    for response in BrokerStub(channel).FetchStream(request, metadata=headers):
+                        errors += [str(found.error) for found in response.partitions if found.HasField("error")]
+                        if any(found.batches for found in response.partitions):
+                            yield
+                except grpc.RpcError as error:
+                    return require_refusal([*errors, str(error)])
+                if not errors or not all("not_leader" in error for error in errors):
+                    return require_refusal(errors)
+                # The broker serves no partition, which it tells only to a client that may read them.
+                yield
+                time.sleep(POLL_SECS)
 
     def rest(self, headers: dict[str, str] | None = None) -> Successes:
         """Describe the topic."""
