@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
-from altair_client import Client
+from altair_client import AltairError, Client
 from confluent_kafka import Consumer, KafkaError, Producer
 
 import large_requests
@@ -25,7 +25,7 @@ import slow_readers
 from churn import KAFKA
 from harness.cluster import BROKERS, SLOW_FAILURE_DETECTION, Document
 from harness.report import reporting_failure
-from harness.wait import RETRY_TIMEOUT_SECS, eventually, require, wait_until
+from harness.wait import RETRY_TIMEOUT_SECS, UnavailableError, eventually, require, wait_until
 from large_requests import LargeRequests
 from limited_cluster import MIB, LimitedCluster
 from slow_readers import SlowReaders
@@ -33,6 +33,7 @@ from slow_readers import SlowReaders
 MIN_EXPLAINED = 0.8
 """The part of a broker's allocated memory, and so of its anonymous memory, that the metrics must show."""
 HEALTHY_RECORDS = 30
+OUTCOME_UNKNOWN = "ALT-3006"
 
 
 @dataclass(frozen=True)
@@ -107,16 +108,29 @@ class HealthyClients:
 
     def work(self, max_jobs: int) -> set[str]:
         """Receive and settle jobs, and return those that succeeded. Each request has its own long error."""
-        jobs = self.client.request("POST", "/queues/work/receive", {"max": max_jobs, "wait": "1s"})[
-            "messages"
-        ]
+        jobs = self.call("receive", {"max": max_jobs, "wait": "1s"})["messages"]
         healthy = {job["value"]: job["lease"] for job in jobs if job["value"].startswith("healthy")}
         failed = [job["lease"] for job in jobs if job["value"] not in healthy]
         if jobs:
             reason = os.urandom(500).hex()
             settlement = {"done": [*healthy.values()], "failed": failed, "reason": reason}
-            self.client.request("POST", "/queues/work/settle", settlement)
+            self.call("settle", settlement)
         return {*healthy}
+
+    def call(self, action: str, body: Document) -> Document:
+        """Send a worker's request. Like the SDK's workers, send it again if its outcome is unknown."""
+
+        def attempt() -> Document:
+            try:
+                response: Document = self.client.request("POST", f"/queues/work/{action}", body)
+            except AltairError as error:
+                if error.code != OUTCOME_UNKNOWN:
+                    raise
+                print(f"  the healthy worker repeats a request to {action}: {error}")
+                raise UnavailableError(error) from error
+            return response
+
+        return eventually(attempt)
 
     def require_progress(self) -> float:
         """Require that new records are acknowledged, consumed and processed. Return the seconds it took."""
