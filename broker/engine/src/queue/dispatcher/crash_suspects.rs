@@ -16,9 +16,11 @@ use crate::queue::{Backoff, DeadLetterReason, DispatchedRecord, LeaseRequestOpti
 /// How long the lease on a paced record holds back the next one.
 const PACING_INTERVAL_MS: i64 = 1_000;
 /// A suspect runs alone for at most this time, and waits at least this long for its turn.
-const BASE_LIMIT_MS: u32 = 30_000;
-/// Deployments can explain this many consecutive expiries. Each further one doubles the limit.
-const TOLERATED_EXPIRIES: u32 = 4;
+const ISOLATION_LIMIT_MS: u32 = 30_000;
+/// After this many consecutive expiries, a record is blamed whether or not it ran alone.
+const MAX_EXPIRIES: u32 = 5;
+const TOO_MANY_EXPIRIES: &str =
+    "the lease expired five times in a row, so the job may be crashing its workers";
 const OVERDUE_CHECK_INTERVAL_MS: u64 = 1_000;
 /// An isolating worker reports once a second, so it has crashed within this time after its last report.
 const REPORT_TIMEOUT_MS: i64 = 10_000;
@@ -28,23 +30,19 @@ const GRACE_STEPS: u32 = 10;
 const MIN_GRACE_MS: u32 = 2_000;
 const MAX_GRACE_MS: u32 = 10_000;
 
-fn limit_ms(expiries: u32) -> u32 {
-    BASE_LIMIT_MS.saturating_mul(2_u32.saturating_pow(expiries.saturating_sub(TOLERATED_EXPIRIES)))
-}
-
 /// How long a suspect waits for an isolation. The jitter separates a crashing job from those that expired with it.
 fn wait_ms(offset: u64, expiries: u32) -> i64 {
     // Fibonacci hashing spreads consecutive offsets evenly.
     let hash =
         offset.wrapping_add(1).wrapping_mul(u64::from(expiries) + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-    let (min_ms, max_ms) = (i64::from(BASE_LIMIT_MS), i64::from(limit_ms(expiries)) * 3 / 2);
-    min_ms + (max_ms - min_ms) * i64::from(hash.to_be_bytes()[0]) / 256
+    let min_ms = i64::from(ISOLATION_LIMIT_MS);
+    min_ms + min_ms / 2 * i64::from(hash.to_be_bytes()[0]) / 256
 }
 
 impl QueueDispatcher {
-    /// Sets the backoff of a record that has crashed a worker while it ran alone.
-    pub fn set_crash_backoff(&mut self, backoff: Backoff) {
-        self.suspects.backoff = backoff;
+    /// Sets the backoff of a record that is blamed for a crash, and whether its dead letter would be kept.
+    pub fn set_crash_policy(&mut self, backoff: Backoff, has_dead_letter_topic: bool) {
+        (self.suspects.backoff, self.suspects.has_dead_letter_topic) = (backoff, has_dead_letter_topic);
     }
 
     /// Number of crash suspects that wait for a worker to run them alone.
@@ -80,12 +78,12 @@ impl QueueDispatcher {
             let offset = *waiting.range(self.suspects.next_offset..).next().or(waiting.first())?;
             self.suspects.next_offset = offset + 1;
             self.suspects.waiting.remove(&offset);
-            let UnackedRecord { expires_ms, expiries, held_ms, .. } = self.pending[&offset];
+            let UnackedRecord { expires_ms, held_ms, .. } = self.pending[&offset];
             if expires_ms <= now_ms {
                 self.dead_letter(offset, DeadLetterReason::Expired, None);
                 continue;
             }
-            let isolate_ms = held_ms.max(lease_ms).saturating_mul(2).min(limit_ms(expiries));
+            let isolate_ms = held_ms.max(lease_ms).saturating_mul(2).min(ISOLATION_LIMIT_MS);
             let lease = self.next_lease(false) | self.last_attempt_flag(offset);
             let record =
                 self.lease_record(offset, lease, now_ms..now_ms + i64::from(lease_ms), LeaseHolder::Worker);
@@ -227,12 +225,17 @@ impl QueueDispatcher {
         let isolation = entry.worker.as_ref().and_then(|worker| self.suspects.isolated.get(worker));
         let crashed_alone =
             isolation.is_some_and(|isolated| isolated.lease == lease && isolated.grace_steps == GRACE_STEPS);
-        if !crashed_alone {
+        let is_at_limit = entry.expiries >= MAX_EXPIRIES;
+        if !crashed_alone && !is_at_limit {
             return self.requeue(offset, now_ms, now_ms);
         }
         let total = entry.failures.saturating_add(entry.expiries);
-        if (1..=total).contains(&self.policy.max_attempts) {
+        if crashed_alone && (1..=total).contains(&self.policy.max_attempts) {
             entry.failures = total;
+        } else if is_at_limit && self.suspects.has_dead_letter_topic && self.policy.max_attempts > 0 {
+            // The record may be healthy, so it is never discarded for this reason.
+            entry.failures = self.policy.max_attempts;
+            self.set_error(offset, Some(TOO_MANY_EXPIRIES.into()));
         }
         let due_ms = now_ms.saturating_add_unsigned(self.suspects.backoff.delay_ms(total, lease));
         self.requeue(offset, due_ms, now_ms)

@@ -11,8 +11,9 @@ pub(super) struct CrashSuspects {
     pub(super) waiting: BTreeSet<u64>,
     /// When `waiting` was last checked for overdue suspects.
     pub(super) checked_ms: i64,
-    /// The delay after a crash in isolation.
+    /// The delay after a crash for which a record is blamed.
     pub(super) backoff: Backoff,
+    pub(super) has_dead_letter_topic: bool,
     /// Where the search for the next suspect starts.
     pub(super) next_offset: u64,
     /// The lease that each worker runs alone.

@@ -64,6 +64,9 @@ struct ModelLeader {
     own_failures: BTreeMap<u64, u32>,
     /// The jobs that ran alone when their worker crashed or was killed.
     crashed_alone: BTreeSet<u64>,
+    /// How often each job's lease has expired.
+    expiries: BTreeMap<u64, u32>,
+    dead_letters: BTreeSet<u64>,
     /// The leases that workers held when a leader was killed.
     lost_leases: BTreeSet<u64>,
 }
@@ -71,9 +74,20 @@ struct ModelLeader {
 impl ModelLeader {
     fn new(jobs: Vec<ModelJob>, policy: DeliveryPolicy) -> Self {
         let (stored, registry, own_failures, crashed_alone, lost_leases) = Default::default();
-        let dispatcher = QueueDispatcher::new(&stored, policy, 0);
-        let mut leader =
-            Self { jobs, policy, stored, dispatcher, registry, own_failures, crashed_alone, lost_leases };
+        let (dispatcher, (expiries, dead_letters)) =
+            (QueueDispatcher::new(&stored, policy, 0), Default::default());
+        let mut leader = Self {
+            jobs,
+            policy,
+            stored,
+            dispatcher,
+            registry,
+            own_failures,
+            crashed_alone,
+            expiries,
+            dead_letters,
+            lost_leases,
+        };
         leader.replace(false, 0);
         leader
     }
@@ -82,6 +96,7 @@ impl ModelLeader {
         self.stored.leases = if is_graceful { self.dispatcher.worker_leases(now_ms) } else { Vec::new() };
         self.dispatcher =
             QueueDispatcher::new(&self.stored, self.policy, self.dispatcher.last_lease() + (1 << 32));
+        self.dispatcher.set_crash_policy(Backoff::default(), true);
         self.registry = WorkerRegistry::default();
         for (offset, job) in (0..).zip(&self.jobs) {
             let (key, expires_ms) = (Some(job.key), i64::MAX);
@@ -91,11 +106,16 @@ impl ModelLeader {
     }
 
     fn tick(&mut self, now_ms: i64) {
-        self.stored.retries.extend(self.dispatcher.tick(now_ms));
+        let expired = self.dispatcher.tick(now_ms);
+        expired.iter().for_each(|(offset, _)| *self.expiries.entry(*offset).or_default() += 1);
+        self.stored.retries.extend(expired);
         self.registry.tick([&mut self.dispatcher].into_iter(), now_ms);
         for letter in self.dispatcher.take_dead_letters() {
             let has_failed = self.own_failures.get(&letter.offset) >= Some(&self.policy.max_attempts);
-            assert!(has_failed || self.crashed_alone.contains(&letter.offset), "rule 2: {letter:?}");
+            let is_blamed =
+                self.crashed_alone.contains(&letter.offset) || self.expiries.get(&letter.offset) >= Some(&5);
+            assert!(has_failed || is_blamed, "rule 2: {letter:?}");
+            self.dead_letters.insert(letter.offset);
             self.complete(letter.offset, now_ms);
         }
     }
@@ -449,7 +469,41 @@ fn crashing_jobs_are_found_among_many_jobs_and_among_long_ones() {
             ModelScenario { worker_count, handlers: 20, restart_ms: 4_000, ..ModelScenario::default() };
         let mut cluster = ModelCluster::new(vec![jobs], unkeyed(2), scenario);
         cluster.run_until_unfinished(0);
-        assert_eq!(cluster.leaders[0].crashed_alone, guilty.iter().map(|index| *index as u64).collect());
+        assert_eq!(
+            cluster.leaders[0].dead_letters,
+            guilty.iter().map(|index| *index as u64).collect(),
+            "{count}"
+        );
+    }
+}
+
+#[test]
+fn a_job_that_never_runs_alone_crashes_five_workers_whatever_its_attempts() {
+    for (worker_count, handlers, max_attempts) in [(1, 20, 3), (2, 4, 3), (2, 8, 3), (3, 8, 20)] {
+        let long_jobs = (1..=400).map(|number| healthy(40_000 + number * 7 % 40 * 1_000));
+        let jobs = std::iter::once(crashing(1_000)).chain(long_jobs).collect();
+        let scenario = ModelScenario { worker_count, handlers, ..ModelScenario::default() };
+        let mut cluster = ModelCluster::new(vec![jobs], unkeyed(max_attempts), scenario);
+        cluster.run_until_unfinished(0);
+        let outcome = (cluster.crashes, &cluster.leaders[0].dead_letters);
+        assert_eq!(outcome, (5, &[0].into()), "{worker_count} workers with {handlers} handlers");
+    }
+}
+
+#[test]
+fn the_fifth_expiry_applies_the_backoff_if_the_job_would_be_lost_or_has_unlimited_attempts() {
+    for (max_attempts, has_dead_letter_topic) in [(3, false), (0, true)] {
+        let mut leader = ModelLeader::new(vec![crashing(0)], unkeyed(max_attempts));
+        let backoff = Backoff { first_ms: 600_000, max_ms: 600_000 };
+        leader.dispatcher.set_crash_policy(backoff, has_dead_letter_topic);
+        for now_ms in (0..290_000).step_by(1_000) {
+            leader.receive(&status(WorkerState::Working, 600_000), 1, now_ms);
+            leader.tick(now_ms);
+        }
+        assert_eq!(
+            (leader.expiries[&0], leader.dead_letters.len(), leader.dispatcher.delayed_count()),
+            (5, 0, 1)
+        );
     }
 }
 
@@ -546,7 +600,7 @@ fn suspects_are_withheld_from_other_clients_for_a_minute_after_the_last_request_
 fn a_suspect_that_was_killed_alone_backs_off_and_then_waits_like_any_other() {
     let mut leader = leader_with_suspects();
     leader.dispatcher.set_max_attempts(0);
-    leader.dispatcher.set_crash_backoff(Backoff { first_ms: 20_000, max_ms: 20_000 });
+    leader.dispatcher.set_crash_policy(Backoff { first_ms: 20_000, max_ms: 20_000 }, true);
     start_suspect(&mut leader.dispatcher);
     let expiry_ms = expire_leases(&mut leader.dispatcher);
     let due_ms = leader.dispatcher.next_event_ms().unwrap();

@@ -161,7 +161,7 @@ impl QueueTask {
         let dispatchers = self.partitions.values_mut().filter_map(|partition| partition.dispatcher.as_mut());
         for dispatcher in dispatchers {
             dispatcher.set_max_attempts(queue.settings.max_attempts);
-            dispatcher.set_crash_backoff(queue.settings.backoff);
+            dispatcher.set_crash_policy(queue.settings.backoff, queue.settings.dead_letters.is_some());
             if should_retry_now(&self.queue, &queue) {
                 dispatcher.retry_now(now_ms);
             }

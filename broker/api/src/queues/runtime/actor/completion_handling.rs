@@ -91,8 +91,7 @@ impl QueueTask {
         generation: u64,
         state: Result<LoadedAckState, ApiError>,
     ) {
-        let (policy, backoff) = (delivery_policy(&self.queue), self.queue.settings.backoff);
-        let queue = self.queue.clone();
+        let (policy, queue) = (delivery_policy(&self.queue), self.queue.clone());
         let Some(partition) = self.current_partition(id, generation) else { return };
         partition.in_flight.initializing = false;
         match state {
@@ -107,7 +106,10 @@ impl QueueTask {
                 // them to the new dispatcher.
                 state.retries.extend(partition.outbox.retries.iter());
                 let mut dispatcher = QueueDispatcher::new(&state, policy, last_lease);
-                dispatcher.set_crash_backoff(backoff);
+                dispatcher.set_crash_policy(queue.settings.backoff, queue.settings.dead_letters.is_some());
+                if queue.id == engine::queue::SCHEDULE_QUEUE_ID {
+                    dispatcher.order_by_due_time();
+                }
                 partition.outbox.acked.iter().for_each(|range| dispatcher.cancel_unread(range));
                 partition.dispatcher = Some(dispatcher);
                 partition_io::skip_retries(partition, &queue);
