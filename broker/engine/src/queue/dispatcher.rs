@@ -83,6 +83,7 @@ pub struct QueueDispatcher {
     delayed: DueTimeIndex,
     /// True once `delayed` has had a record that is neither in `pending` nor in `backoff`.
     has_delayed_records: bool,
+    is_ordered_by_due_time: bool,
     unloaded: Option<UnloadedRecords>,
     /// The packed records, by offset.
     backoff: PackedTable<BACKOFF_COLUMNS, 1>,
@@ -140,6 +141,7 @@ impl QueueDispatcher {
             suspects: CrashSuspects::default(),
             delayed: DueTimeIndex::default(),
             has_delayed_records: false,
+            is_ordered_by_due_time: false,
             unloaded: None,
             backoff: PackedTable::default(),
             backoff_keys: PackedTable::default(),
@@ -231,7 +233,8 @@ impl QueueDispatcher {
         let due_ms = due_ms.max(retry.due_ms);
         let key = key.filter(|_| self.policy.keyed && !mutant::is_active(Mutant::KeyOrderIgnored));
         let is_undelivered = retry.attempts == 0 && held.is_none();
-        if due_ms > now_ms && is_undelivered && key.is_none() && expires_ms == i64::MAX && !is_acked {
+        let must_wait = due_ms > now_ms || self.is_ordered_by_due_time;
+        if must_wait && is_undelivered && key.is_none() && expires_ms == i64::MAX && !is_acked {
             return self.add_delayed((due_ms, offset));
         }
         self.cached_bytes += record.as_ref().map_or(0, |_| bytes);
@@ -377,6 +380,9 @@ impl QueueDispatcher {
         let (max_records, max_credits) = (max_records.min(self.lease_capacity()), self.due_batch_size());
         let (mut chosen, mut total_bytes, mut follower, mut has_followers) = (Vec::new(), 0, None, false);
         while chosen.len() < max_records && total_bytes < max_bytes {
+            if self.is_ordered_by_due_time {
+                self.promote_due(now_ms);
+            }
             let Some(offset) = follower.take().or_else(|| self.ready.pop_first()) else { break };
             let entry = self.pending.entry(offset).or_default();
             assert!(

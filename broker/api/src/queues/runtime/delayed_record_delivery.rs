@@ -35,7 +35,6 @@ use crate::queues::QueueLayer;
 use crate::queues::request_response_types::{LeasedRecord, ReceiveRequest, RequestedSettlement, Settlement};
 use crate::queues::runtime::actor::command::QueueCommand;
 use crate::queues::runtime::due_record_order::{DueRecordQueues, OrderingKey};
-use crate::queues::schedule_id::due_key;
 use crate::records::idempotency::IdempotencyKey;
 use crate::records::produce_types::ProduceWriteOptions;
 use crate::records::produce_types::TARGET_TOPIC_ID_HEADER;
@@ -57,12 +56,12 @@ pub(crate) const SCHEDULE_PARTITIONS: u32 = wire::limits::SCHEDULE_PARTITIONS;
 /// Segment size of the schedule topic. It is small because a segment is deleted or rewritten as a whole.
 const SEGMENT_BYTES: u64 = 64 << 20;
 
-/// Maximum number of due records that one broker writes to their topics concurrently.
+/// Maximum number of due records that one broker has leased, and so of its concurrent writes.
 const MAX_CONCURRENT_WRITES: usize = 256;
 /// Maximum wait for a metadata change before checking again whether this broker leads schedule partitions.
 const LEADERSHIP_POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// Lease duration for writing a due record, after which the write is attempted again.
-const LEASE_DURATION: Duration = Duration::from_secs(30);
+/// Lease duration for writing a due record, which can wait for all other leased records. It ends with the leadership.
+const LEASE_DURATION: Duration = Duration::from_secs(600);
 /// Timeout for the metadata refresh when a target topic is unknown to this broker.
 const METADATA_REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum delay of a record, in milliseconds (about ten years).
@@ -166,6 +165,8 @@ type UnwritableTargetTopic = (TopicId, String);
 enum DueRecordWriteOutcome {
     /// Settle the record's lease with this outcome.
     Settle(RequestedSettlement),
+    /// Like `Settle`, after an error that the next record with the same key would also wait for.
+    Unavailable(RequestedSettlement),
     /// Park the record, because its target topic is read-only, or deleted but can still be restored.
     Park(UnwritableTargetTopic),
 }
@@ -358,11 +359,15 @@ impl QueueLayer {
             .await
     }
 
-    /// Writes one due record to its topic and settles it. If the settlement is lost, the write is retried and
-    /// deduplicated. Returns the target topic if the record was parked.
-    async fn process_due(self, leased: LeasedRecord) -> Option<UnwritableTargetTopic> {
-        let outcome = match self.write_due(&leased).await {
-            DueRecordWriteOutcome::Settle(outcome) => outcome,
+    /// Settles a due record after its write. If the settlement is lost, the write is retried and deduplicated. Returns
+    /// the target topic if the record was parked.
+    async fn settle_due(
+        &self,
+        leased: LeasedRecord,
+        outcome: DueRecordWriteOutcome,
+    ) -> Option<UnwritableTargetTopic> {
+        let outcome = match outcome {
+            DueRecordWriteOutcome::Settle(outcome) | DueRecordWriteOutcome::Unavailable(outcome) => outcome,
             DueRecordWriteOutcome::Park(topic) => {
                 if let (Some(task), Ok(lease)) =
                     (self.registry.task_handle(SCHEDULE_QUEUE_ID), leased.lease.parse())
@@ -429,7 +434,7 @@ impl QueueLayer {
         let Err(error) = written else {
             return DueRecordWriteOutcome::Settle(RequestedSettlement::Done);
         };
-        let backoff = Duration::from_millis(Backoff::default().delay_ms(leased.attempt, 0));
+        let backoff = retry_backoff(leased);
         if !matches!(error.code, ErrorCode::UnknownTopic | ErrorCode::UnknownPartition) {
             tracing::warn!(%topic, %error, "failed to write a delayed record to its topic, will retry");
             let may_be_written = !error.definite();
@@ -438,7 +443,12 @@ impl QueueLayer {
             } else {
                 RequestedSettlement::Release(backoff)
             };
-            return DueRecordWriteOutcome::Settle(retry);
+            let is_unavailable = may_be_written || error.retriable();
+            return if is_unavailable {
+                DueRecordWriteOutcome::Unavailable(retry)
+            } else {
+                DueRecordWriteOutcome::Settle(retry)
+            };
         }
         // This broker's metadata may be stale.
         let is_current = metadata.refresh(Instant::now() + METADATA_REFRESH_TIMEOUT).await.is_ok();
@@ -481,11 +491,13 @@ impl QueueLayer {
 pub(crate) fn spawn_scheduler(api: &QueueLayer, tasks: &TaskScope) {
     let (api, stop) = (api.clone(), tasks.token());
     tasks.spawn("schedule", async move {
-        let mut writes = FuturesUnordered::new();
+        let (mut writes, mut settlements) = (FuturesUnordered::new(), FuturesUnordered::new());
+        let mut waiting = DueRecordQueues::default();
+        let write = async |leased: LeasedRecord| (api.write_due(&leased).await, leased);
         let (mut parked_topics, mut images) = (BTreeSet::new(), api.access.deps().metadata.watch_topology());
         let mut receiving: Option<BoxFuture<'static, Option<Vec<LeasedRecord>>>> = None;
         loop {
-            let capacity = MAX_CONCURRENT_WRITES - writes.len();
+            let capacity = MAX_CONCURRENT_WRITES - writes.len() - settlements.len() - waiting.len();
             if receiving.is_none() && capacity > 0 {
                 let request = ReceiveRequest {
                     queue: SCHEDULE_TOPIC.to_owned(),
@@ -500,7 +512,19 @@ pub(crate) fn spawn_scheduler(api: &QueueLayer, tasks: &TaskScope) {
             tokio::select! {
                 biased;
                 () = stop.cancelled() => return,
-                Some(parked_for) = writes.next() => {
+                Some((outcome, leased)) = writes.next() => {
+                    let key = ordering_key(&leased);
+                    if let (Some(key), DueRecordWriteOutcome::Unavailable(_)) = (&key, &outcome) {
+                        // Otherwise each would keep its place for another timeout.
+                        while let Some(next) = waiting.advance(key) {
+                            let release = RequestedSettlement::Release(retry_backoff(&leased));
+                            settlements.push(api.settle_due(next, DueRecordWriteOutcome::Settle(release)));
+                        }
+                    }
+                    writes.extend(key.and_then(|key| waiting.advance(&key)).map(&write));
+                    settlements.push(api.settle_due(leased, outcome));
+                }
+                Some(parked_for) = settlements.next() => {
                     if let Some(topic) = parked_for {
                         parked_topics.insert(topic);
                         // The topic may have been restored since it was last checked.
@@ -510,12 +534,21 @@ pub(crate) fn spawn_scheduler(api: &QueueLayer, tasks: &TaskScope) {
                 Ok(()) = images.changed(), if !parked_topics.is_empty() => api.unpark_resolved(&mut parked_topics).await,
                 Some(due) = OptionFuture::from(receiving.as_mut()) => {
                     receiving = None;
-                    let Some(due) = due else { return };
-                    writes.extend(due.into_iter().map(|leased| api.clone().process_due(leased)));
+                    let Some(mut due) = due else { return };
+                    due.sort_by_key(|leased| (due_ms(&leased.record, SCHEDULE_TOPIC), leased.record.offset));
+                    writes.extend(due.into_iter().filter_map(|leased| waiting.admit(ordering_key(&leased), leased)).map(&write));
                 }
             }
         }
     });
+}
+
+fn ordering_key(leased: &LeasedRecord) -> Option<OrderingKey> {
+    Some((text_header(&leased.record, TARGET_TOPIC_HEADER)?, leased.record.key.clone()?))
+}
+
+fn retry_backoff(leased: &LeasedRecord) -> Duration {
+    Duration::from_millis(Backoff::default().delay_ms(leased.attempt, 0))
 }
 
 /// Adds the headers with which a delayed record is stored in the schedule topic.

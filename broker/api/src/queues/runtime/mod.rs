@@ -2,5 +2,6 @@
 
 pub(crate) mod actor;
 pub(crate) mod delayed_record_delivery;
+mod due_record_order;
 pub(crate) mod task_registry;
 mod topic_routes;

@@ -97,6 +97,15 @@ impl QueueDispatcher {
         }
     }
 
+    /// Delivers records by due time and then by offset, instead of by offset alone. Only the next one is then ready.
+    pub fn order_by_due_time(&mut self) {
+        self.is_ordered_by_due_time = true;
+    }
+
+    fn may_promote(&self) -> bool {
+        (self.ready.is_empty() || self.due_credits > 0 && !self.is_ordered_by_due_time) && self.can_unpack()
+    }
+
     /// Makes the records ready that were due at the last tick.
     ///
     /// Retries have the lowest offsets, so they would go before all other records. To prevent that, each one takes a
@@ -108,7 +117,7 @@ impl QueueDispatcher {
         while let Some((due_ms, offset)) = self.delayed.first()
             && due_ms <= now_ms.min(self.ticked_ms)
             && self.due_credits > 0
-            && self.can_unpack()
+            && self.may_promote()
         {
             self.delayed.remove((due_ms, offset));
             if self.cancelled.remove([offset]).is_none() {
@@ -123,8 +132,7 @@ impl QueueDispatcher {
     /// When [`Self::promote_due`] has work to do, unless it waits for deliveries or for memory.
     pub(super) fn next_due_ms(&self) -> Option<i64> {
         let (due_ms, _) = self.delayed.first()?;
-        let can_promote = (self.due_credits > 0 || self.ready.is_empty()) && self.can_unpack();
-        (due_ms > self.ticked_ms || can_promote).then_some(due_ms)
+        (due_ms > self.ticked_ms || self.may_promote()).then_some(due_ms)
     }
 
     /// Cancels a delayed record that was never delivered. Its due time is unknown, so it leaves `delayed` later.
