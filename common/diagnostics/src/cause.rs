@@ -78,6 +78,7 @@ causes! {
     UnsupportedVersion: "unsupported-version", Stops, "A Kafka client is disconnected because it uses an unsupported request version.";
     DelayedRecordRejected: "delayed-record-rejected", Stops, "A delayed record is overdue because its destination topic rejects the write.";
     DeadEndpoint: "dead-endpoint", Stops, "Deliveries to a webhook endpoint or to a route's target topic are failing.";
+    JoinRejected: "join-rejected", Stops, "A limit keeps a consumer from joining its group, or from getting further topics.";
     NobodyReads: "nobody-reads", Stops, "No consumer is assigned to the partition, or the queue has no workers.";
     OpenTransaction: "open-transaction", Stops, "Consumers cannot read past the first record of an open transaction.";
     PoisonRecord: "poison-record", Stops, "Consumers fail repeatedly on the same record, or the queue has dead letters.";

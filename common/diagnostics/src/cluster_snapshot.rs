@@ -394,7 +394,7 @@ facts! {
         memory_limited: u64,
         /// True if workers ask for records, and no partition has any to deliver.
         has_idle_workers: bool,
-        /// The crash suspect that has been delivered more often than any other.
+        /// The crash suspect that has been delivered most often.
         top_suspect: Option<CrashSuspect>,
         /// The rate limit, such as `10/s`.
         rate: Option<String>,
@@ -414,6 +414,8 @@ facts! {
         offset: u64,
         /// Number of deliveries.
         attempts: u32,
+        /// The positions of the few other suspects with as many deliveries.
+        tied: Vec<String>,
     }
 
     /// A record that keeps later records with its key from being delivered.

@@ -69,10 +69,9 @@ fn diagnose_consumers(facts: &Facts, name: &str, group: &Group, lag_threshold_ms
     let clients: BTreeSet<&str> = group.members.iter().map(|(client, _)| client.as_str()).collect();
     let rejections = rejection_causes(facts, name, group, &clients);
     if lagging.is_empty() {
-        // A client that is not even allowed to join has no lag yet, so report missing permissions anyway.
-        findings
-            .causes
-            .extend(rejections.into_iter().filter(|cause| cause.code == Code::MissingRight.name()));
+        // A client that cannot even join has no lag yet.
+        let codes = [Code::MissingRight, Code::JoinRejected].map(Code::name);
+        findings.causes.extend(rejections.into_iter().filter(|cause| codes.contains(&cause.code.as_str())));
         return findings;
     }
     findings.causes.extend(rejections);
@@ -198,14 +197,12 @@ fn rejection_causes(facts: &Facts, name: &str, group: &Group, clients: &BTreeSet
     let mut causes = rejected_clients::for_resources(facts, "group", &BTreeSet::from([name]));
     let topics: BTreeSet<&str> = group.partitions.keys().map(|partition| topic_of(partition)).collect();
     let member_causes = rejected_clients::for_clients(facts, clients);
-    // A member may also be rejected on other resources. Only quotas and rejections on the group's topics are
-    // relevant.
+    // A member may also be rejected on other resources. Only quotas, unsupported versions and rejections on the
+    // group's topics are relevant.
     let topic_causes = rejected_clients::for_resources(facts, "topic", &topics);
-    causes.extend(
-        member_causes
-            .into_iter()
-            .filter(|cause| topic_causes.contains(cause) || cause.code == Code::Quota.name()),
-    );
+    let codes = [Code::Quota, Code::UnsupportedVersion].map(Code::name);
+    let is_relevant = |cause: &Cause| topic_causes.contains(cause) || codes.contains(&cause.code.as_str());
+    causes.extend(member_causes.into_iter().filter(is_relevant));
     causes.dedup();
     causes.retain(|cause| {
         ![Code::RecordsTooLarge, Code::SchemaViolation].iter().any(|code| cause.code == code.name())

@@ -14,6 +14,8 @@ const FAILURE_PERCENT: u64 = 50;
 const BLOCKED_PERCENT: u64 = 10;
 /// It also does if it blocks this many records, because a queue has read only the start of a long backlog.
 const MANY_BLOCKED_RECORDS: u64 = 10_000;
+/// From this many deliveries on, a crash suspect is named although the queue has workers.
+const SUSPICIOUS_ATTEMPTS: u32 = 3;
 /// A rate limit is meant to hold records back. It is a problem only if the backlog needs longer than this.
 const MAX_DRAIN_MS: u64 = 3_600_000;
 
@@ -61,6 +63,8 @@ pub(super) fn diagnose(facts: &Facts, name: &str, lag_threshold_ms: u64) -> Rule
     let is_memory_limited =
         queue.memory_limited > 0 && (queue.leased == 0 || is_lagging && queue.has_idle_workers);
     findings.causes.extend(is_memory_limited.then(|| memory_limit(name, queue)));
+    let crashing = queue.top_suspect.as_ref().filter(|suspect| suspect.attempts >= SUSPICIOUS_ATTEMPTS);
+    findings.causes.extend(crashing.map(|suspect| crashing_record(name, queue, suspect)));
     let mut findings = findings.merge(rate_findings(name, queue, is_lagging));
     match &queue.endpoint {
         Some(endpoint) => findings = findings.merge(endpoint_findings(name, queue, endpoint)),
@@ -72,10 +76,10 @@ pub(super) fn diagnose(facts: &Facts, name: &str, lag_threshold_ms: u64) -> Rule
     }
     findings.causes.extend((is_lagging && queue.suspects > 0).then(|| waiting_suspects(name, queue)));
     if queue.dead > 0 && findings.causes.iter().all(|cause| cause.code == Code::LogTopicMissing.name()) {
-        let text = dead_letter_summary(queue);
-        findings
-            .causes
-            .push(Cause::new(Code::PoisonRecord, text).with_next_command("altair-cli dlq list".to_owned()));
+        // The queue itself continues.
+        let cause =
+            Cause::new(Code::PoisonRecord, dead_letter_summary(queue)).with_impact(CauseImpact::Threatens);
+        findings.causes.push(cause.with_next_command("altair-cli dlq list".to_owned()));
     }
     findings
 }
@@ -83,9 +87,8 @@ pub(super) fn diagnose(facts: &Facts, name: &str, lag_threshold_ms: u64) -> Rule
 /// Explains the old backlog of a queue whose records are received by workers.
 fn worker_cause(facts: &Facts, name: &str, queue: &Queue, has_expired_leases: bool) -> Option<Cause> {
     let Queue { open, leased, waiting, postponed, suspects, has_idle_workers, is_rate_limited, .. } = *queue;
-    let has_workers = leased > 0 || has_idle_workers || is_rate_limited;
-    if let Some(suspect) = queue.top_suspect.as_ref().filter(|_| !has_workers) {
-        return Some(crashing_record(name, suspect));
+    if let Some(suspect) = queue.top_suspect.as_ref().filter(|_| !has_workers(queue)) {
+        return (suspect.attempts < SUSPICIOUS_ATTEMPTS).then(|| crashing_record(name, queue, suspect));
     }
     // Beside long jobs, a few records are always being committed, or wait for a running job with their key.
     let keeps_up = has_idle_workers && waiting <= postponed && leased + postponed >= open.div_ceil(2);
@@ -141,13 +144,20 @@ fn missing_log_topic(name: &str) -> Cause {
         .with_next_command(format!("altair-cli sub describe {}", shell_quote(name)))
 }
 
-fn crashing_record(name: &str, suspect: &CrashSuspect) -> Cause {
+fn has_workers(queue: &Queue) -> bool {
+    queue.leased > 0 || queue.has_idle_workers || queue.is_rate_limited
+}
+
+fn crashing_record(name: &str, queue: &Queue, suspect: &CrashSuspect) -> Cause {
     let position = format!("{}@{}", suspect.partition, suspect.offset);
-    let text = format!(
-        "{position} may be crashing the workers: it is a crash suspect after {}, and no worker is receiving from \
-         the queue",
-        pluralize(u64::from(suspect.attempts), "attempt")
-    );
+    let attempts = pluralize(u64::from(suspect.attempts), "attempt");
+    let mut text = format!("{position} may be crashing the workers: it is a crash suspect after {attempts}");
+    if !suspect.tied.is_empty() {
+        text += &format!(", and has run as often as {}", suspect.tied.join(", "));
+    }
+    if !has_workers(queue) {
+        text += ", and no worker is receiving from the queue";
+    }
     let (name, position) = (shell_quote(name), shell_quote(&position));
     Cause::new(Code::PoisonRecord, text)
         .with_certainty(Certainty::Likely)

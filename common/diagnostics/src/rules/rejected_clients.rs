@@ -47,8 +47,9 @@ fn rejection_cause(facts: &Facts, rejection: &ClientRejection) -> Option<Cause> 
     // A rejected record returns only after its backoff, which grows to minutes.
     let is_expired =
         facts.time_ms - rejection.last_ms > REJECTION_EXPIRY_MS && rejection.error != "no_dead_letter_topic";
-    // A client with an unsupported version may exit after its first request.
-    let min_rejections = if rejection.error == "unsupported_version" { 1 } else { MIN_REJECTIONS };
+    // After these errors, a client may exit at once.
+    let is_fatal = matches!(rejection.error.as_str(), "unsupported_version" | "group_limit");
+    let min_rejections = if is_fatal { 1 } else { MIN_REJECTIONS };
     if rejection.times < min_rejections || is_expired {
         return None;
     }
@@ -84,6 +85,11 @@ fn rejection_cause(facts: &Facts, rejection: &ClientRejection) -> Option<Cause> 
                      redelivered"
             );
             (Code::LeaseTooShort, text, format!("altair-cli group describe {}", shell_quote(queue)))
+        }
+        "group_limit" => {
+            let group = &rejection.about;
+            let text = format!("{client} was rejected by the group {group} {times}: {}", rejection.text);
+            (Code::JoinRejected, text, format!("altair-cli group describe {}", shell_quote(group)))
         }
         "no_dead_letter_topic" => {
             let queue = &rejection.about;

@@ -36,6 +36,7 @@ fn is_tracked(code: ErrorCode) -> bool {
             | ErrorCode::RecordTooLarge
             | ErrorCode::SchemaViolation
             | ErrorCode::LeaseLost
+            | ErrorCode::GroupLimit
             | ErrorCode::UnsupportedVersion
     )
 }

@@ -259,13 +259,13 @@ impl Api {
         })
     }
 
-    /// Finds the crash suspect with the most deliveries in a queue that has nothing in flight. Suspects with equally
-    /// many were interrupted together, which points to none of them.
+    /// Finds the crash suspects with the most deliveries. If there are many, they were interrupted together, which
+    /// points to none of them.
     async fn top_suspect_facts(&self, queue: &QueueDescription, deadline: Instant) -> Option<CrashSuspect> {
+        const MAX_TIED_SUSPECTS: usize = 4;
         let statuses = || queue.partitions.iter().filter_map(|entry| entry.result.as_ref().ok());
-        if statuses().any(|status| status.leased > 0)
-            || statuses().all(|status| status.suspects + status.waiting == 0)
-        {
+        let has_leases = statuses().any(|status| status.leased > 0);
+        if statuses().all(|status| status.suspects == 0 && (has_leases || status.waiting == 0)) {
             return None;
         }
         let request = ListQueueJobsRequest {
@@ -276,12 +276,16 @@ impl Api {
         let context = RequestContext::internal("explain", deadline);
         let mut jobs =
             timeout_at(deadline, self.queues.list_queue_jobs(&context, request)).await.ok()?.ok()?.jobs;
-        jobs.sort_by_key(|job| job.attempts);
-        let top = jobs.pop()?;
-        (top.attempts > jobs.last().map_or(1, |next| next.attempts)).then(|| CrashSuspect {
+        let attempts = jobs.iter().map(|job| job.attempts).max()?;
+        jobs.retain(|job| job.attempts == attempts);
+        let (top, tied) = jobs.split_first()?;
+        // After two crashes, all jobs of a worker have equally many deliveries.
+        let max_tied = if attempts > 2 { MAX_TIED_SUSPECTS } else { 0 };
+        (attempts > 1 && tied.len() <= max_tied).then(|| CrashSuspect {
             partition: format!("{}/{}", top.topic, top.partition),
             offset: top.offset,
-            attempts: top.attempts,
+            attempts,
+            tied: tied.iter().map(|job| format!("{}/{}@{}", job.topic, job.partition, job.offset)).collect(),
         })
     }
 

@@ -226,6 +226,9 @@ impl Api {
         for (name, queue) in &mut facts.queues {
             queue.topics.retain(|topic| can_see(ResourceKind::Topic, topic));
             queue.top_suspect.take_if(|record| !can_see(ResourceKind::Topic, &topic_of(&record.partition)));
+            if let Some(suspect) = &mut queue.top_suspect {
+                suspect.tied.retain(|position| can_see(ResourceKind::Topic, &topic_of(position)));
+            }
             queue.blocking.take_if(|record| !can_see(ResourceKind::Topic, &topic_of(&record.partition)));
             let hidden = queue
                 .blocking
