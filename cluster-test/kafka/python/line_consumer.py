@@ -1,5 +1,6 @@
-"""The librdkafka consumer that received_records.py drives."""
+"""The librdkafka consumer that received_records.py and subscription_forms.py drive."""
 
+import os
 import sys
 import threading
 from contextlib import closing, suppress
@@ -10,6 +11,7 @@ bootstrap, group, reset, *topics = sys.argv[1:]
 settings = {
     "bootstrap.servers": bootstrap,
     "group.id": group,
+    "group.protocol": os.environ.get("GROUP_PROTOCOL", "classic"),
     "auto.offset.reset": reset,
     "enable.auto.commit": "false",
     "topic.metadata.refresh.interval.ms": "1000",

@@ -1,4 +1,4 @@
-// Command lineconsumer is the franz-go consumer that received_records.py drives.
+// Command lineconsumer is the franz-go consumer that received_records.py and subscription_forms.py drive.
 package main
 
 import (
@@ -8,6 +8,7 @@ import (
 	"io"
 	"log"
 	"os"
+	"strings"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -19,15 +20,26 @@ func main() {
 	if os.Args[3] == "earliest" {
 		reset = kgo.NewOffset().AtStart()
 	}
-	client, err := kgo.NewClient(
-		kgo.SeedBrokers(os.Args[1]),
+	options := []kgo.Opt{
+		kgo.SeedBrokers(strings.Split(os.Args[1], ",")...),
 		kgo.ConsumerGroup(os.Args[2]),
 		kgo.ConsumeResetOffset(reset),
 		kgo.ConsumeTopics(os.Args[4:]...),
 		kgo.DisableAutoCommit(),
 		kgo.MetadataMinAge(100*time.Millisecond),
 		kgo.MetadataMaxAge(time.Second),
-	)
+	}
+	if strings.HasPrefix(os.Args[4], "^") {
+		options = append(options, kgo.ConsumeRegex())
+	}
+	if os.Getenv("GROUP_PROTOCOL") == "consumer" {
+		options = append(options, kgo.ServerSideBalancer())
+	}
+	if os.Getenv("CLIENT_REGEX") == "1" {
+		// A broker cannot exclude topics, so the client evaluates the expression.
+		options = append(options, kgo.ConsumeExcludeTopics("^excluded$"))
+	}
+	client, err := kgo.NewClient(options...)
 	if err != nil {
 		log.Fatal(err)
 	}
