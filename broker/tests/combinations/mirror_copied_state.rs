@@ -302,8 +302,8 @@ async fn patterns_and_regular_expressions_skip_a_detached_topic() {
     };
     target.api().groups.consumer_group_heartbeat(&context(), request).await.unwrap();
     let (image, group) = (target.api().mirrors.watch().borrow().clone(), GroupId("g".into()));
-    let (_, joined) = image.consumer_groups.member(&group, MemberId(member.parse().unwrap())).unwrap();
-    assert_eq!(joined.subscription.topics.iter().map(String::as_str).collect::<Vec<_>>(), ["local.old"]);
+    let (entry, joined) = image.consumer_groups.member(&group, MemberId(member.parse().unwrap())).unwrap();
+    assert_eq!(Vec::from_iter(entry.group.members.matching_names(joined)), ["local.old"]);
     join(source.stop(), target.stop()).await;
 }
 

@@ -15,6 +15,7 @@ pub(super) fn consumed_topics(image: &MetadataImage, entry: &GroupWithOffsets) -
         consumed.topics.extend(subscription.topics.iter().cloned());
         consumed.patterns.extend(subscription.patterns.iter().cloned());
     }
+    consumed.topics.extend(entry.group.members.regexes().flat_map(|(_, matches)| matches).cloned());
     let assigned: BTreeSet<_> =
         entry.group.assignment.slots().keys().map(|partition| partition.topic).collect();
     consumed.topics.extend(assigned.into_iter().filter_map(|id| Some(image.topic_by_id(id)?.name.clone())));

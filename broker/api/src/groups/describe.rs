@@ -212,10 +212,21 @@ fn describe_group(
     for owner in group.assignment.slots().values().filter_map(|slot| slot.owner) {
         *partition_counts.entry(owner.member).or_default() += 1;
     }
-    let member = |(id, member): (&MemberId, &Member)| GroupMember {
-        id: *id,
-        member: member.clone(),
-        partitions: partition_counts.get(id).copied().unwrap_or(0),
+    let mut with_matches = BTreeMap::new();
+    let member = |(id, member): (&MemberId, &Member)| {
+        let subscription = with_matches.entry(member.subscription_key()).or_insert_with(|| {
+            let mut subscription = member.subscription.clone();
+            for name in group.members.matching_names(member).take(engine::group::SUBSCRIPTIONS_MAX) {
+                Arc::make_mut(&mut subscription).topics.insert(name.clone());
+            }
+            subscription
+        });
+        GroupMember {
+            id: *id,
+            member: Member { subscription: subscription.clone(), ..member.clone() },
+            requested: member.subscription.clone(),
+            partitions: partition_counts.get(id).copied().unwrap_or(0),
+        }
     };
     let classic = ClassicMembers::from_entry(image, entry);
     let members = group.members.iter().map(member).chain(classic.members).collect();

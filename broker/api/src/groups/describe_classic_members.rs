@@ -28,9 +28,11 @@ impl ClassicMembers {
             let assigned = owned_partitions(image, classic, member);
             let partition_count = count(assigned.len());
             result.owners.extend(assigned.into_iter().map(|partition_id| (partition_id, *id)));
+            let member = to_member(classic, member);
             result.members.push(GroupMember {
                 id: *id,
-                member: to_member(classic, member),
+                requested: member.subscription.clone(),
+                member,
                 partitions: partition_count,
             });
         }
@@ -95,5 +97,6 @@ fn to_member(classic: &ClassicGroup, member: &ClassicMember) -> Member {
         is_away: false,
         classic: None,
         is_kafka_reader: false,
+        regex: None,
     }
 }

@@ -1,7 +1,9 @@
 //! The types that describe a consumer group to clients and operators.
 
+use std::sync::Arc;
+
 use engine::group::{
-    Assignor, GroupPhase, Member, OffsetAndMetadata, RebalanceSummary, UnconsumedRecordLoss,
+    Assignor, GroupPhase, Member, OffsetAndMetadata, RebalanceSummary, Subscription, UnconsumedRecordLoss,
 };
 use engine::offset_gaps::OffsetGaps;
 use wire::api_error::ApiError;
@@ -40,8 +42,10 @@ pub struct GroupSummary {
 pub struct GroupMember {
     /// The member id.
     pub id: MemberId,
-    /// The member's client details and subscription.
+    /// The member's client details and subscription, which includes the first matches of its regular expression.
     pub member: Member,
+    /// The subscription without those matches.
+    pub requested: Arc<Subscription>,
     /// The number of partitions that the member owns.
     pub partitions: u32,
 }

@@ -147,18 +147,21 @@ impl ConsumerGroupLayer {
                 None => self.new_member_id(),
                 Some(text) => validate::parse_member_id(text)?,
             };
+            let record_error = |error: &ApiError| _ = self.record_join_error(&context, &group, error);
             let join = JoinCommand {
                 member,
                 instance: validate::validate_optional_name("instance_id", request.instance)?,
                 client_id: validate::validate_name("client_id", client_id)?,
                 host,
-                subscription: self.resolve_subscription(&context, request.subscription)?,
+                subscription: self
+                    .resolve_subscription(&context, request.subscription)
+                    .inspect_err(record_error)?,
                 assignor: validate::parse_assignor(request.assignor.as_deref())?,
                 session_timeout_ms,
                 take_over: false,
                 time_ms: self.access.now_ms(),
             };
-            self.change_group(&group, GroupCommand::Join(join), deadline).await?;
+            self.change_group(&group, GroupCommand::Join(join), deadline).await.inspect_err(record_error)?;
             let lease = self.renew_member_session(&group, member, deadline).await?;
             let image = self.access.deps().metadata.image();
             let view = find_member(&image, &group, member)?;

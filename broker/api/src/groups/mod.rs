@@ -28,13 +28,16 @@ use std::time::Duration;
 use engine::group::{Group, GroupCommand, GroupError};
 use engine::metadata::command::{Command, CommandReply};
 use engine::metadata::image::MetadataImage;
+use engine::security::ResourceKind;
 use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{BrokerId, GroupId, MemberEpoch, MemberId};
 
+use crate::RequestContext;
 use crate::access::AccessLayer;
-use crate::groups::kafka::regex_subscriptions::CompiledRegexByMember;
+use crate::groups::kafka::regex_subscriptions::RegexEvaluations;
+use crate::groups::kafka::requested_topics::UnstoredRequests;
 use crate::records::RecordsLayer;
 use crate::routing::RoutingLayer;
 
@@ -70,8 +73,8 @@ pub struct ConsumerGroupLayer {
     pub(crate) access: AccessLayer,
     pub(crate) routing: Arc<RoutingLayer>,
     pub(crate) records: Arc<RecordsLayer>,
-    /// The regular expressions that members subscribe with, kept while this broker is the coordinator.
-    pub(crate) expressions: Arc<CompiledRegexByMember>,
+    pub(crate) regex_evaluations: Arc<RegexEvaluations>,
+    pub(crate) unstored_requests: Arc<UnstoredRequests>,
 }
 
 impl ConsumerGroupLayer {
@@ -80,7 +83,8 @@ impl ConsumerGroupLayer {
             access: records.access.clone(),
             routing: records.routing.clone(),
             records,
-            expressions: Arc::default(),
+            regex_evaluations: Arc::default(),
+            unstored_requests: Arc::default(),
         }
     }
 
@@ -97,6 +101,20 @@ impl ConsumerGroupLayer {
         deadline: Instant,
     ) -> Result<CommandReply, ApiError> {
         self.access.propose_metadata(Command::Group { id: id.clone(), command }, deadline).await
+    }
+
+    /// Reports a join that a limit has rejected to `explain`. Returns true if the error is of that kind.
+    pub(crate) fn record_join_error(
+        &self,
+        context: &RequestContext,
+        group: &GroupId,
+        error: &ApiError,
+    ) -> bool {
+        let is_limit = error.code == ErrorCode::GroupLimit;
+        if is_limit {
+            self.access.record_rejection(context, (ResourceKind::Group, &group.0), error);
+        }
+        is_limit
     }
 
     /// Renews a member's session at the coordinator, then waits until the local metadata image has caught up

@@ -75,7 +75,14 @@ impl ConsumerGroupLayer {
         if requested.patterns.is_empty() || self.authorize_subscription(context, &requested).is_err() {
             return Ok(());
         }
-        let subscription = self.resolve_subscription(context, requested)?;
+        // Whoever creates a topic must not end the running consumers, so at a limit, they keep the topics that they have.
+        let ignore_limit = |error: ApiError| {
+            if self.record_join_error(context, group, &error) { Ok(()) } else { Err(error) }
+        };
+        let subscription = match self.resolve_subscription(context, requested) {
+            Ok(subscription) => subscription,
+            Err(error) => return ignore_limit(error),
+        };
         let image = self.access.deps().metadata.image();
         let entry = image.consumer_groups.get(group);
         let Some(member) = entry.and_then(|entry| entry.group.validate_member(id, known_epoch).ok()) else {
@@ -96,6 +103,6 @@ impl ConsumerGroupLayer {
             take_over: false,
             time_ms: self.access.now_ms(),
         };
-        self.change_group(group, GroupCommand::Join(join), deadline).await.map(drop)
+        self.change_group(group, GroupCommand::Join(join), deadline).await.map(drop).or_else(ignore_limit)
     }
 }

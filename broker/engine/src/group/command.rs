@@ -11,6 +11,7 @@ use super::classic::{ClassicGroup, ClassicMember};
 use super::error::GroupError;
 use super::member::Subscription;
 use super::rebalance_reason::RebalanceReason;
+use super::regex_subscription::RegexMatchChange;
 
 /// Adds a member to a group, or changes its subscription.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -210,6 +211,30 @@ pub enum GroupCommand {
     /// Like [`GroupCommand::Join`], for a Kafka client with `group.protocol=consumer` that may read. Sets
     /// [`super::Member::is_kafka_reader`], which `Join` clears. Requires feature level 14.
     JoinAsKafka(JoinCommand),
+    /// Like [`GroupCommand::Join`], for a Kafka client with `group.protocol=consumer`. Also sets its regular expression,
+    /// and changes the topics that match it. Requires feature level 17.
+    JoinWithRegex {
+        /// The member, with the topics that it has named.
+        join: JoinCommand,
+        /// Sets [`super::Member::is_kafka_reader`].
+        is_kafka_reader: bool,
+        /// The expression, and the change to its matches.
+        change: RegexMatchChange,
+    },
+}
+
+/// The fields that the variants of a join have together.
+#[derive(Clone, Copy)]
+pub(crate) struct JoinFields<'a> {
+    pub(crate) join: &'a JoinCommand,
+    pub(super) is_kafka_reader: bool,
+    pub(super) change: Option<&'a RegexMatchChange>,
+}
+
+impl<'a> From<&'a JoinCommand> for JoinFields<'a> {
+    fn from(join: &'a JoinCommand) -> Self {
+        Self { join, is_kafka_reader: false, change: None }
+    }
 }
 
 /// An offset that was rejected from a commit.
@@ -270,6 +295,18 @@ pub enum RebalanceStatus {
 }
 
 impl GroupCommand {
+    /// Returns the fields of the join of a member whose partitions the broker assigns.
+    pub(crate) fn as_join(&self) -> Option<JoinFields<'_>> {
+        match self {
+            Self::Join(join) => Some(join.into()),
+            Self::JoinAsKafka(join) => Some(JoinFields { join, is_kafka_reader: true, change: None }),
+            Self::JoinWithRegex { join, is_kafka_reader, change } => {
+                Some(JoinFields { join, is_kafka_reader: *is_kafka_reader, change: Some(change) })
+            }
+            _ => None,
+        }
+    }
+
     /// Returns true if the command may be applied while a rebalance is pending: it changes the members,
     /// pauses or resumes the group, or releases partitions that a member was asked to release.
     pub fn may_precede_rebalance(&self) -> bool {
@@ -277,6 +314,7 @@ impl GroupCommand {
             self,
             Self::Join(_)
                 | Self::JoinAsKafka(_)
+                | Self::JoinWithRegex { .. }
                 | Self::Release { .. }
                 | Self::Leave { .. }
                 | Self::Expire { .. }

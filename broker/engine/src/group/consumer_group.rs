@@ -9,10 +9,10 @@ use serde::{Deserialize, Serialize};
 use wire::ids::{Generation, MemberEpoch, MemberId, TopicId, TopicIdPartition};
 
 use super::assignor::{Assignor, AssignorInput};
-use super::command::{GroupReply, JoinCommand};
+use super::command::{GroupReply, JoinFields};
 use super::error::GroupError;
 use super::group_members::GroupMembers;
-use super::member::{Member, Subscription};
+use super::member::Member;
 use super::partition_ownership::{GroupAssignment, OwningGroupMember, PartitionOwnership};
 use super::rebalance_reason::RebalanceReason;
 use super::topic_catalog::TopicCatalog;
@@ -134,8 +134,7 @@ impl Group {
     /// Adds a member or changes its subscription. Returns the reason for a rebalance if one is needed.
     pub(super) fn join(
         &mut self,
-        join: &JoinCommand,
-        is_kafka_reader: bool,
+        JoinFields { join, is_kafka_reader, change }: JoinFields<'_>,
         max_members: usize,
     ) -> Result<Option<RebalanceReason>, GroupError> {
         if join.subscription.len() > SUBSCRIPTIONS_MAX {
@@ -162,10 +161,6 @@ impl Group {
         if existing.is_none() {
             self.epoch.0 += 1;
         }
-        if let Some((old, _)) = holder {
-            self.members.remove(&old);
-            self.assignment.replace_member(old, join.member, self.epoch);
-        }
         let (join_epoch, epoch) = existing
             .as_ref()
             .map_or((self.epoch, self.epoch), |existing| (existing.join_epoch, existing.epoch));
@@ -182,16 +177,27 @@ impl Group {
             is_away: false,
             classic: None,
             is_kafka_reader,
+            regex: change.map(|change| Arc::new(change.regex.clone())),
         };
+        let has_changed = |old: &Member| {
+            old.subscription != member.subscription
+                || old.assignor != member.assignor
+                || old.effective_regex() != member.effective_regex()
+        };
+        let has_changed = previous.as_ref().map(has_changed);
         self.members.insert(join.member, member);
+        // Only now, so that the matches of a regular expression that both members have are kept.
+        if let Some((old, _)) = holder {
+            self.members.remove(&old);
+            self.assignment.replace_member(old, join.member, self.epoch);
+        }
+        let changed_topic = change.and_then(|change| self.members.change_matches(change));
         let client_id = join.client_id.clone();
-        Ok(match &previous {
+        Ok(match has_changed {
             None => Some(RebalanceReason::Joined { client_id }),
-            Some(old) if *old.subscription != join.subscription || old.assignor != join.assignor => {
-                Some(RebalanceReason::SubscriptionChanged { client_id })
-            }
+            Some(true) => Some(RebalanceReason::SubscriptionChanged { client_id }),
             // A retry or a rejoining static member does not need a rebalance.
-            Some(_) => None,
+            Some(false) => changed_topic.map(|name| RebalanceReason::TopicChanged { name: name.clone() }),
         })
     }
 
@@ -201,13 +207,10 @@ impl Group {
         GroupReply::Joined { epoch, generation: self.generation }
     }
 
-    /// Returns true if every topic in the subscription is already part of the assignment.
-    pub(super) fn has_all_topics_assigned(
-        &self,
-        subscription: &Subscription,
-        catalog: &dyn TopicCatalog,
-    ) -> bool {
-        subscription.resolve(catalog).into_iter().all(|topic| self.assignment.has_topic(topic))
+    /// Returns true if every topic that the member subscribes to is already part of the assignment.
+    pub(super) fn has_all_topics_assigned(&self, member: MemberId, catalog: &dyn TopicCatalog) -> bool {
+        let topics = self.members.resolve(&self.members[&member], catalog);
+        topics.into_iter().all(|topic| self.assignment.has_topic(topic))
     }
 
     pub(super) fn release(
@@ -271,10 +274,9 @@ impl Group {
     ) -> bool {
         let is_reader = |member: &Member| member.is_kafka_reader && !member.is_away;
         let readers = self.members.values().filter(|member| is_reader(member) && !self.paused);
-        let subscriptions: BTreeMap<_, _> =
-            readers.map(|member| (Arc::as_ptr(&member.subscription), &member.subscription)).collect();
+        let distinct: BTreeMap<_, _> = readers.map(|member| (member.subscription_key(), member)).collect();
         let topics: BTreeSet<TopicId> =
-            subscriptions.values().flat_map(|subscription| subscription.resolve(catalog)).collect();
+            distinct.values().flat_map(|member| self.members.resolve(member, catalog)).collect();
         partitions.any(|tp| {
             let owner = self.assignment.owner(tp).and_then(|owner| self.members.get(&owner.member));
             topics.contains(&tp.topic) || owner.is_some_and(is_reader)
@@ -291,6 +293,7 @@ impl Group {
     /// True if the creation, change or deletion of this topic affects the group.
     pub(super) fn is_affected_by_topic(&self, name: &str, id: TopicId) -> bool {
         self.members.subscriptions().any(|subscription| subscription.covers(name))
+            || self.members.regexes().any(|(_, matches)| matches.contains(name))
             || self.assignment.has_topic(id)
     }
 
@@ -303,13 +306,15 @@ impl Group {
     ) {
         let mut by_join_order: Vec<_> = self.members.iter().collect();
         by_join_order.sort_by_key(|(id, member)| (member.join_epoch, **id));
-        // Equal subscriptions have the same address. The order of the addresses does not affect the result.
-        let mut resolved = BTreeMap::new();
-        let with_topics = |(id, member): (&MemberId, &Member)| {
-            let topics = resolved.entry(Arc::as_ptr(&member.subscription));
-            (*id, Rc::clone(topics.or_insert_with(|| Rc::new(member.subscription.resolve(catalog)))))
-        };
-        let members: Vec<_> = by_join_order.into_iter().map(with_topics).collect();
+        // The order of the keys does not affect the result.
+        let (mut resolved, mut members) = (BTreeMap::new(), Vec::with_capacity(by_join_order.len()));
+        for (id, member) in by_join_order {
+            let topics = resolved.entry(member.subscription_key());
+            members.push((
+                *id,
+                Rc::clone(topics.or_insert_with(|| Rc::new(self.members.resolve(member, catalog)))),
+            ));
+        }
         let mut topics = BTreeMap::new();
         for id in resolved.values().flat_map(|topics| topics.iter()) {
             topics.entry(*id).or_insert_with(|| catalog.by_id(*id).map_or(0, |topic| topic.partitions));

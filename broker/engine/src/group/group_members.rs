@@ -1,13 +1,15 @@
 //! The members of a consumer group, with the indexes and totals that keep a change to one member from visiting
-//! the others. Only the members are stored.
+//! the others. Only the members and the matches of their regular expressions are stored.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use wire::ids::{MemberEpoch, MemberId};
+use wire::ids::{MemberEpoch, MemberId, TopicId};
 
-use super::member::{ClassicMembership, Member, Subscription};
+use super::member::{ClassicMembership, Member, Subscription, name_bytes};
+use super::regex_subscription::{RegexMatchChange, RegexMatches, TopicRegex};
+use super::topic_catalog::TopicCatalog;
 use crate::chunked_map::{ChunkedMap, EntryChange};
 
 /// A group's members by ID. Clones share the members that have not changed, and members with equal subscriptions share
@@ -19,6 +21,8 @@ pub struct GroupMembers {
     instances: ChunkedMap<(Arc<str>, MemberId), ()>,
     /// Each distinct subscription, with its number of members.
     subscriptions: ChunkedMap<Arc<Subscription>, usize>,
+    /// Each distinct regular expression. Snapshots store them in a separate section.
+    regexes: ChunkedMap<Arc<TopicRegex>, RegexMatches>,
     classic_count: usize,
     bytes: usize,
 }
@@ -64,6 +68,47 @@ impl GroupMembers {
         self.subscriptions.keys().map(Arc::as_ref)
     }
 
+    /// Returns the names of the topics that match a regular expression, if a member has it.
+    pub fn regex_matches(&self, regex: &TopicRegex) -> Option<&Arc<BTreeSet<String>>> {
+        Some(&self.regexes.get(regex)?.topics)
+    }
+
+    /// Iterates over the distinct regular expressions, with the names of their matches.
+    pub fn regexes(&self) -> impl Iterator<Item = (&TopicRegex, &BTreeSet<String>)> {
+        self.regexes.iter().map(|(regex, matches)| (&**regex, &*matches.topics))
+    }
+
+    /// Iterates over the names of the topics that match a member's regular expression.
+    pub fn matching_names<'a>(&'a self, member: &Member) -> impl Iterator<Item = &'a String> + use<'a> {
+        let matches = member.regex.as_deref().and_then(|regex| self.regex_matches(regex));
+        matches.into_iter().flat_map(|topics| topics.iter())
+    }
+
+    /// Returns the IDs of the existing topics that a member subscribes to.
+    pub(super) fn resolve(&self, member: &Member, catalog: &dyn TopicCatalog) -> BTreeSet<TopicId> {
+        let mut topics = member.subscription.resolve(catalog);
+        topics.extend(self.matching_names(member).filter_map(|name| Some(catalog.by_name(name)?.id)));
+        topics
+    }
+
+    /// Changes the matches of a regular expression that a member has. Returns the first name that was affected.
+    pub(crate) fn change_matches<'a>(&mut self, change: &'a RegexMatchChange) -> Option<&'a String> {
+        let (matches, mut first) = (self.regexes.get_mut(&change.regex)?, None);
+        self.bytes -= matches.bytes;
+        for name in &change.removed {
+            if Arc::make_mut(&mut matches.topics).remove(name) {
+                (matches.bytes, first) = (matches.bytes - name_bytes(name), first.or(Some(name)));
+            }
+        }
+        for name in &change.added {
+            if Arc::make_mut(&mut matches.topics).insert(name.clone()) {
+                (matches.bytes, first) = (matches.bytes + name_bytes(name), first.or(Some(name)));
+            }
+        }
+        self.bytes += matches.bytes;
+        first
+    }
+
     /// Returns the members that were removed, added or changed since `before`, without visiting most others.
     pub(crate) fn changes_since<'a>(
         &'a self,
@@ -96,6 +141,9 @@ impl GroupMembers {
         if let Some(shared) = shared.filter(|shared| **shared == member.subscription) {
             member.subscription = shared.clone();
         }
+        if let Some(regex) = &member.regex {
+            self.regexes.get_or_default(regex).member_count += 1;
+        }
         self.remove(&id);
         *self.subscriptions.get_or_default(&member.subscription) += 1;
         if let Some(instance) = member.instance.as_deref() {
@@ -113,6 +161,14 @@ impl GroupMembers {
         *count -= 1;
         if *count == 0 {
             self.subscriptions.remove(&member.subscription);
+        }
+        if let Some(regex) = &member.regex {
+            let matches = self.regexes.get_or_default(regex);
+            matches.member_count -= 1;
+            if matches.member_count == 0 {
+                self.bytes -= matches.bytes;
+                self.regexes.remove(regex);
+            }
         }
         if let Some(instance) = member.instance.as_deref() {
             self.instances.remove(&(Arc::<str>::from(instance), *id));
@@ -138,6 +194,12 @@ impl GroupMembers {
     pub(crate) fn set_classic(&mut self, id: MemberId, classic: ClassicMembership) -> bool {
         let Some(member) = self.get(&id).cloned() else { return false };
         self.insert(id, Member { classic: Some(Arc::new(classic)), ..member });
+        true
+    }
+
+    pub(crate) fn set_regex(&mut self, id: MemberId, regex: Arc<TopicRegex>) -> bool {
+        let Some(member) = self.get(&id).cloned() else { return false };
+        self.insert(id, Member { regex: Some(regex), ..member });
         true
     }
 
@@ -168,7 +230,9 @@ impl PartialEq for GroupMembers {
         let totals = |members: &Self| {
             (members.bytes, members.classic_count, members.instances.len(), members.subscriptions.len())
         };
-        totals(self) == totals(other) && self.changes_since(other).next().is_none()
+        totals(self) == totals(other)
+            && self.regexes == other.regexes
+            && self.changes_since(other).next().is_none()
     }
 }
 

@@ -9,7 +9,14 @@ use wire::topic_pattern::TopicPattern;
 
 use super::assignor::Assignor;
 use super::classic::ClassicMember;
+use super::regex_subscription::TopicRegex;
 use super::topic_catalog::TopicCatalog;
+
+/// Returns the stored size of a topic name or a pattern, in bytes.
+pub(super) fn name_bytes(name: &str) -> usize {
+    const LENGTH_PREFIX_BYTES: usize = 4;
+    name.len() + LENGTH_PREFIX_BYTES
+}
 
 /// The topics that a member subscribes to, by name and by pattern. Field order is part of the stored format.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
@@ -83,6 +90,22 @@ pub struct Member {
     /// paused group, and below feature level 14. Snapshots store it in a separate section.
     #[serde(skip)]
     pub is_kafka_reader: bool,
+    /// Set for a Kafka client with `group.protocol=consumer`, whose `subscription` then has only the topics that it
+    /// has named. `None` below feature level 17. Snapshots store it in a separate section.
+    #[serde(skip)]
+    pub regex: Option<Arc<TopicRegex>>,
+}
+
+impl Member {
+    /// The member's regular expression, unless it is empty.
+    pub(super) fn effective_regex(&self) -> Option<&TopicRegex> {
+        self.regex.as_deref().filter(|regex| !regex.expression.is_empty())
+    }
+
+    /// Returns a key that is equal for the members of a group with the same topics. They share their `subscription`.
+    pub fn subscription_key(&self) -> (*const Subscription, Option<Arc<TopicRegex>>) {
+        (Arc::as_ptr(&self.subscription), self.regex.clone())
+    }
 }
 
 /// The state of a classic member of a mixed group, as of its last `JoinGroup`. Field order is part of the stored

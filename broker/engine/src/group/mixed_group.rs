@@ -112,7 +112,7 @@ impl Group {
         let subscription = ConsumerSubscription::decode(details.metadata(details.preferred_protocol()))
             .ok_or_else(inconsistent_protocol)?;
         let previous = self.members.get(&id).and_then(|member| member.classic.clone());
-        if let Some(reason) = self.join(&join_command(id, details, &subscription), false, max_members)? {
+        if let Some(reason) = self.join((&join_command(id, details, &subscription)).into(), max_members)? {
             self.rebalance(catalog, reason, Some(details.joined_ms));
         }
         let unknown = || GroupError::UnknownMember { member: id };
@@ -165,7 +165,7 @@ impl Group {
             }
             owners
                 .extend(resolve_partitions(&assigned, catalog).into_iter().map(|partition| (partition, *id)));
-            self.join(&join_command(*id, details, &subscription), false, max_members)?;
+            self.join((&join_command(*id, details, &subscription)).into(), max_members)?;
             if let Some(member) = self.members.get(id) {
                 let (details, generation, epoch) = (details.clone(), classic.generation, member.epoch);
                 self.members

@@ -27,6 +27,7 @@ mod mixed_group;
 mod partition_ownership;
 mod rebalance_reason;
 mod record_loss;
+mod regex_subscription;
 mod registry;
 mod registry_index;
 mod size_accounting;
@@ -49,6 +50,7 @@ pub use rebalance_reason::RebalanceReason;
 pub use record_loss::{
     RecordLossByPartition, ReportedLogStart, UnconsumedRecordLoss, skips_to_initial_offset,
 };
+pub use regex_subscription::{RegexMatchChange, TopicRegex};
 pub use registry::{ConsumerGroupRegistry, GroupWithOffsets};
 pub use size_accounting::GroupLimits;
 pub use topic_catalog::{CatalogTopic, TopicCatalog};

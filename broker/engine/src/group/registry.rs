@@ -249,22 +249,18 @@ impl ConsumerGroupRegistry {
         timing: RebalanceTiming,
     ) -> Result<(GroupReply, RebalanceStatus), GroupError> {
         self.check_no_classic_members(id, command)?;
-        let mut group = match (self.get(id), command) {
+        let joining = command.as_join();
+        let mut group = match (self.get(id), joining) {
             (Some(entry), _) => Group::clone(&entry.group),
-            (None, GroupCommand::Join(join) | GroupCommand::JoinAsKafka(join)) => {
-                self.try_new_group(join.time_ms)?
-            }
-            (None, _) => return Err(GroupError::UnknownGroup { group: id.clone() }),
+            (None, Some(fields)) => self.try_new_group(fields.join.time_ms)?,
+            (None, None) => return Err(GroupError::UnknownGroup { group: id.clone() }),
         };
         let to_pending = |reason: Option<RebalanceReason>, time_ms| {
             reason.map(|reason| PendingRebalance { reason, time_ms })
         };
         let pending = match command {
-            GroupCommand::Join(join) => {
-                to_pending(group.join(join, false, self.limits.members)?, join.time_ms)
-            }
-            GroupCommand::JoinAsKafka(join) => {
-                to_pending(group.join(join, true, self.limits.members)?, join.time_ms)
+            _ if let Some(fields) = joining => {
+                to_pending(group.join(fields, self.limits.members)?, fields.join.time_ms)
             }
             GroupCommand::Release { member, epoch, partitions } => {
                 group.release(*member, *epoch, partitions)?;
@@ -296,12 +292,12 @@ impl ConsumerGroupRegistry {
             }
             None => RebalanceStatus::NotNeeded,
         };
-        let reply = match command {
-            GroupCommand::Join(join) | GroupCommand::JoinAsKafka(join) => {
+        let reply = match joining {
+            Some(fields) => {
                 self.check_size_limits(id, &group)?;
-                group.join_reply(join.member)
+                group.join_reply(fields.join.member)
             }
-            _ => GroupReply::Done,
+            None => GroupReply::Done,
         };
         if self.get(id).is_none_or(|entry| *entry.group != group) {
             self.put(id, group);
@@ -613,12 +609,7 @@ struct CommitRequest<'a> {
 /// Returns true if the rebalance can be deferred. It cannot if a member subscribes to new topics, because
 /// only the rebalance shows whether their partitions fit within the group's size limit.
 fn can_defer_rebalance(group: &Group, command: &GroupCommand, catalog: &dyn TopicCatalog) -> bool {
-    match command {
-        GroupCommand::Join(join) | GroupCommand::JoinAsKafka(join) => {
-            group.has_all_topics_assigned(&join.subscription, catalog)
-        }
-        _ => true,
-    }
+    command.as_join().is_none_or(|fields| group.has_all_topics_assigned(fields.join.member, catalog))
 }
 
 /// Checks invariant I12 for one partition, and that the group does not exceed `max_bytes` with the new

@@ -10,7 +10,7 @@ use wire::ids::TopicId;
 
 use super::committed_offsets::{OffsetAndMetadata, TopicOffsets};
 use super::consumer_group::Group;
-use super::member::{Member, Subscription};
+use super::member::{Member, Subscription, name_bytes};
 
 /// Size of a member excluding its strings, in bytes.
 const MEMBER_BYTES: usize = 128;
@@ -20,8 +20,6 @@ const SLOT_BYTES: usize = 80;
 const OFFSET_BYTES: usize = 48;
 /// Fixed size of a group, in bytes.
 const GROUP_OVERHEAD_BYTES: usize = 512;
-/// Size of a string's length prefix, in bytes.
-const LENGTH_PREFIX_BYTES: usize = 4;
 
 /// The limits that the group registry enforces. Every broker keeps all groups in memory and in its snapshots.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -44,8 +42,8 @@ impl Default for GroupLimits {
 impl Subscription {
     /// Returns the size of the topic names and patterns, in bytes.
     pub fn bytes(&self) -> usize {
-        let patterns = self.patterns.iter().map(|pattern| pattern.as_str().len());
-        self.topics.iter().map(String::len).chain(patterns).map(|bytes| bytes + LENGTH_PREFIX_BYTES).sum()
+        let patterns = self.patterns.iter().map(|pattern| pattern.as_str());
+        self.topics.iter().map(String::as_str).chain(patterns).map(name_bytes).sum()
     }
 }
 
@@ -53,7 +51,9 @@ impl Member {
     pub(super) fn bytes(&self) -> usize {
         let instance = self.instance.as_ref().map_or(0, String::len);
         let classic = self.classic.as_ref().map_or(0, |classic| MEMBER_BYTES + classic.details.bytes());
-        MEMBER_BYTES + classic + instance + self.client_id.len() + self.host.len() + self.subscription.bytes()
+        let regex = self.regex.as_ref().map_or(0, |regex| regex.expression.len() + regex.principal.len());
+        let client = instance + self.client_id.len() + self.host.len();
+        MEMBER_BYTES + classic + client + self.subscription.bytes() + regex
     }
 }
 

@@ -223,6 +223,8 @@ features! {
     PRIORITY_OF_FOLLOW_UP_COPIES = 17, "a leader serves the end of a catch-up before its background work";
     /// Older brokers do not report the progress of their index. Two newer ones do so at any level.
     KEY_INDEX_READINESS = 17, "leadership returns to a broker only once its key index can serve lookups";
+    /// Adds [`crate::group::GroupCommand::JoinWithRegex`] and a snapshot section.
+    REGEX_SUBSCRIPTIONS = 17, "the regular expression of a Kafka consumer can match more than 1,000 topics";
 }
 
 /// The released builds, each with the highest level that it supports. Every release adds an entry. All of them

@@ -99,7 +99,7 @@ fn group(group: GroupDescription) -> pb::GroupDescription {
     }
 }
 
-fn member(GroupMember { id, member, partitions }: GroupMember) -> pb::GroupMember {
+fn member(GroupMember { id, member, partitions, .. }: GroupMember) -> pb::GroupMember {
     pb::GroupMember {
         member_id: id.to_string(),
         instance_id: member.instance.unwrap_or_default(),

@@ -134,9 +134,10 @@ fn describe_member(
         member_epoch: if group_member.member.is_away { AWAY_EPOCH } else { epoch },
         client_id: group_member.member.client_id,
         client_host: format!("/{}", group_member.member.host),
-        subscribed_topic_names: group_member.member.subscription.topics.iter().cloned().collect(),
-        // The topics that match a regular expression are listed by name.
-        subscribed_topic_regex: Some(String::new()),
+        subscribed_topic_names: group_member.requested.topics.iter().cloned().collect(),
+        subscribed_topic_regex: Some(
+            group_member.member.regex.map(|regex| regex.expression.clone()).unwrap_or_default(),
+        ),
         assignment: member_assignment(group_member.id, partitions, ids, current_owner),
         target_assignment: member_assignment(group_member.id, partitions, ids, target_owner),
         member_type,

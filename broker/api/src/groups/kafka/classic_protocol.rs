@@ -42,7 +42,7 @@ impl ConsumerGroupLayer {
         mut request: JoinClassicRequest,
     ) -> BoxFuture<'_, Result<JoinClassicReply, ApiError>> {
         let (deadline, client_id) = (context.deadline, context.client_id.to_string());
-        let host = context.host.map(|host| host.to_string()).unwrap_or_default();
+        let (host, caller) = (context.host.map(|host| host.to_string()).unwrap_or_default(), context.clone());
         self.access.run_admitted(
             self.access.admit(context, Operation::JoinClassic, &[&request.group]),
             async move {
@@ -77,7 +77,10 @@ impl ConsumerGroupLayer {
                         // The group was converted during the join. librdkafka would pass this error to the
                         // application.
                         Err(error) if error.code == ErrorCode::RebalanceInProgress => {}
-                        result => break result?,
+                        result => {
+                            break result
+                                .inspect_err(|error| _ = self.record_join_error(&caller, &group, error))?;
+                        }
                     }
                 };
                 match response {

@@ -7,18 +7,21 @@ use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use engine::group::{Assignor, GroupCommand, GroupError, JoinCommand, Member, Subscription};
+use engine::group::{Assignor, GroupCommand, GroupError, JoinCommand, Member, RegexMatchChange, TopicRegex};
 use engine::metadata::feature_level;
 use engine::metadata::image::MetadataImage;
-use engine::security::ResourceKind;
 use futures::future::BoxFuture;
-use regex::Regex;
 use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{GroupId, MemberEpoch, MemberId, PartitionIndex, TopicId, TopicIdPartition};
 use wire::topic_name;
 
+use crate::groups::kafka::consumer_protocol_types::{
+    ConsumerHeartbeatRequest, ConsumerHeartbeatResponse, TopicPartitions,
+};
+use crate::groups::kafka::regex_subscriptions::matching_topics;
+use crate::groups::kafka::requested_topics::RequestedTopics;
 use crate::groups::kafka::validate::{self, member_id};
 use crate::groups::{ConsumerGroupLayer, parse_group_id, validate_name, validate_optional_name};
 use crate::{Operation, RequestContext};
@@ -30,51 +33,6 @@ const STATIC_LEAVE_EPOCH: i32 = -2;
 /// Maximum heartbeat interval during a rebalance, in milliseconds, so that members receive assignment changes
 /// quickly.
 const REBALANCE_HEARTBEAT_INTERVAL_MS: u32 = 500;
-
-/// Partitions of one topic.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct TopicPartitions {
-    /// The topic.
-    pub topic: TopicId,
-    /// The partitions.
-    pub partitions: Vec<PartitionIndex>,
-}
-
-/// A `ConsumerGroupHeartbeat` request. Fields that are `None` are unchanged since the previous heartbeat.
-#[derive(Debug, Clone, Default)]
-pub struct ConsumerHeartbeatRequest {
-    /// The group ID.
-    pub group: String,
-    /// The member ID chosen by the client, or empty to have the broker generate one.
-    pub member: String,
-    /// The member's current epoch. 0 joins the group, −1 leaves it, and −2 leaves it temporarily as a static
-    /// member.
-    pub epoch: i32,
-    /// `group.instance.id` of a static member.
-    pub instance: Option<String>,
-    /// The names of the subscribed topics.
-    pub topics: Option<Vec<String>>,
-    /// A regular expression that selects the subscribed topics, or empty for none.
-    pub regex: Option<String>,
-    /// The preferred assignor: `uniform` or `range`.
-    pub assignor: Option<String>,
-    /// The partitions that the member owns. Revoked partitions that are missing from this list are released
-    /// to other members.
-    pub owned: Option<Vec<TopicPartitions>>,
-}
-
-/// The response to a `ConsumerGroupHeartbeat` request.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ConsumerHeartbeatResponse {
-    /// The member ID.
-    pub member: String,
-    /// The member epoch.
-    pub epoch: i32,
-    /// Time until the next heartbeat is due, in milliseconds.
-    pub heartbeat_interval_ms: u32,
-    /// The member's assignment, included only if it may have changed.
-    pub assignment: Option<Vec<TopicPartitions>>,
-}
 
 impl ConsumerGroupLayer {
     /// Handles a `ConsumerGroupHeartbeat`: adds, keeps or removes the member, and returns its assignment.
@@ -116,7 +74,6 @@ impl ConsumerGroupLayer {
                 self.check_heartbeat_identity(&group, member, &request).await?;
             }
             if request.epoch < 0 {
-                self.expressions.remove(&(group.clone(), member));
                 let is_temporary = request.epoch == STATIC_LEAVE_EPOCH;
                 let leave = GroupCommand::Leave {
                     member,
@@ -170,7 +127,7 @@ impl ConsumerGroupLayer {
         (timeout, interval.unwrap_or(to_u32(broker.heartbeat_interval_ms).min(timeout / 3)))
     }
 
-    /// Joins the group if the member is new or its subscription, assignor, session timeout or reading
+    /// Joins the group if the member is new or its subscription, matching topics, assignor, session timeout or reading
     /// state has changed.
     async fn join_if_changed(
         &self,
@@ -179,31 +136,84 @@ impl ConsumerGroupLayer {
         member: MemberId,
         request: &ConsumerHeartbeatRequest,
     ) -> Result<(), ApiError> {
-        let image = self.access.deps().metadata.image();
+        let metadata = &self.access.deps().metadata;
+        let image = metadata.image();
         let existing = image.consumer_groups.member(group, member).map(|(_, member)| member);
-        if request.epoch > 0 && existing.is_none() {
-            return Err(GroupError::UnknownMember { member }.into());
+        let previous = match existing {
+            Some(existing) => self.unstored_requests.previous_request((group, member), existing, request)?,
+            None if request.epoch > 0 => return Err(GroupError::UnknownMember { member }.into()),
+            None => None,
+        };
+        let requested = previous.clone().unwrap_or_default().updated_by(request);
+        let is_unchanged = request.epoch > 0 && previous.is_none_or(|previous| previous == requested);
+        for command in self.join_commands(context, &image, (group, member), request, &requested)? {
+            let regex = match &command {
+                GroupCommand::JoinWithRegex { change, .. } => Some(change.regex.clone()),
+                _ => None,
+            };
+            let Err(error) = self.change_group(group, command, context.deadline).await else { continue };
+            if self.record_join_error(context, group, &error) && is_unchanged {
+                // Whoever creates a topic must not end the running consumers, so they keep the topics that they have.
+                regex.iter().for_each(|regex| self.regex_evaluations.record(&metadata.image(), group, regex));
+                break;
+            }
+            // In Kafka's terms, there is no consumer group with this ID.
+            let is_other_kind = image.feature_level >= feature_level::MIXED_GROUPS
+                && error.code == ErrorCode::OtherGroupProtocol;
+            return Err(if is_other_kind {
+                ApiError { code: ErrorCode::UnknownGroup, ..error }
+            } else {
+                error
+            });
         }
-        let regex = self.expressions.update(&image, (group.clone(), member), request.regex.as_deref())?;
-        let subscription =
-            self.requested_subscription(context, &image, existing, request, regex.as_deref())?;
+        if image.feature_level < feature_level::REGEX_SUBSCRIPTIONS {
+            self.unstored_requests.remember(&metadata.image(), (group.clone(), member), requested);
+        }
+        Ok(())
+    }
+
+    /// Returns the commands that make the stored member agree with its request.
+    fn join_commands(
+        &self,
+        context: &RequestContext,
+        image: &MetadataImage,
+        (group, member): (&GroupId, MemberId),
+        request: &ConsumerHeartbeatRequest,
+        requested: &RequestedTopics,
+    ) -> Result<Vec<GroupCommand>, ApiError> {
+        let existing = image.consumer_groups.member(group, member).map(|(_, member)| member);
+        let (mut subscription, expression) = (requested.names.clone(), requested.expression.clone());
+        let (mut regex, mut changes) = (None, Vec::new());
+        if image.feature_level >= feature_level::REGEX_SUBSCRIPTIONS {
+            let principal = if expression.is_empty() { "" } else { context.principal.name() }.to_owned();
+            let regex = regex.insert(TopicRegex { expression, principal });
+            changes = self.regex_evaluations.match_changes(&self.access, context, image, group, regex)?;
+        } else if !expression.is_empty() {
+            Arc::make_mut(&mut subscription).topics.extend(matching_topics(
+                &self.access,
+                context,
+                image,
+                &expression,
+            )?);
+        }
         let assignor = match request.assignor.as_deref().filter(|assignor| !assignor.is_empty()) {
             None => existing.and_then(|existing| existing.assignor),
             Some("uniform") => Some(Assignor::Sticky),
             Some(other) => Some(other.parse()?),
         };
-        let (session_timeout_ms, _) = self.member_timing(&image, group);
+        let (session_timeout_ms, _) = self.member_timing(image, group);
         let is_kafka_reader = image.feature_level >= feature_level::CONSUMER_PROTOCOL_MEMBERS
-            && !has_stopped_reading(&image, group, member, request);
+            && !has_stopped_reading(image, group, member, request);
         let is_same = |existing: &Member| {
             existing.subscription == subscription
+                && existing.regex.as_deref() == regex.as_ref()
                 && existing.assignor == assignor
                 && existing.session_timeout_ms == session_timeout_ms
                 // If only this changes, the member joins again without a rebalance.
                 && existing.is_kafka_reader == is_kafka_reader
         };
-        if request.epoch > 0 && existing.is_some_and(is_same) {
-            return Ok(());
+        if request.epoch > 0 && changes.is_empty() && existing.is_some_and(is_same) {
+            return Ok(Vec::new());
         }
         let instance = validate_optional_name("group.instance.id", request.instance.clone())?;
         let join = JoinCommand {
@@ -217,43 +227,18 @@ impl ConsumerGroupLayer {
             take_over: false,
             time_ms: self.access.now_ms(),
         };
-        let can_convert = image.feature_level >= feature_level::MIXED_GROUPS;
-        let command =
-            if is_kafka_reader { GroupCommand::JoinAsKafka(join) } else { GroupCommand::Join(join) };
-        match self.change_group(group, command, context.deadline).await {
-            // In Kafka's terms, there is no consumer group with this ID.
-            Err(error) if can_convert && error.code == ErrorCode::OtherGroupProtocol => {
-                Err(ApiError { code: ErrorCode::UnknownGroup, ..error })
-            }
-            result => result.map(drop),
-        }
-    }
-
-    /// The member's subscription, including the topics that currently match its regular expression.
-    fn requested_subscription(
-        &self,
-        context: &RequestContext,
-        image: &MetadataImage,
-        existing: Option<&Member>,
-        request: &ConsumerHeartbeatRequest,
-        regex: Option<&Regex>,
-    ) -> Result<Arc<Subscription>, ApiError> {
-        let mut topics: BTreeSet<String> = match (&request.topics, existing, regex) {
-            (Some(topics), ..) => topics.iter().cloned().collect(),
-            // Reuse the previous topics only if no regular expression is involved, because its earlier
-            // matches may have been deleted.
-            (None, Some(existing), None) if request.regex.is_none() => {
-                return Ok(existing.subscription.clone());
-            }
-            _ => BTreeSet::new(),
+        let Some(regex) = regex else {
+            return Ok(vec![if is_kafka_reader {
+                GroupCommand::JoinAsKafka(join)
+            } else {
+                GroupCommand::Join(join)
+            }]);
         };
-        if let Some(regex) = regex {
-            let matching = image.names.keys().filter(|name| regex.is_match(name) && !image.is_detached(name));
-            topics.extend(
-                matching.filter(|name| self.access.may_describe(context, ResourceKind::Topic, name)).cloned(),
-            );
+        if changes.is_empty() {
+            changes.push(RegexMatchChange { regex, ..RegexMatchChange::default() });
         }
-        Ok(Arc::new(Subscription { topics, ..Subscription::default() }))
+        let to_command = |change| GroupCommand::JoinWithRegex { join: join.clone(), is_kafka_reader, change };
+        Ok(changes.into_iter().map(to_command).collect())
     }
 
     /// Releases the partitions that were revoked from the member and that it is not reading. Returns an image

@@ -9,9 +9,11 @@ mod classic_protocol;
 mod classic_protocol_types;
 mod commit;
 mod consumer_protocol;
+mod consumer_protocol_types;
 mod group_discovery;
 mod member_id_format;
 pub(crate) mod regex_subscriptions;
+pub(crate) mod requested_topics;
 mod validate;
 
 pub use classic_protocol_types::{
@@ -19,7 +21,7 @@ pub use classic_protocol_types::{
     SyncClassicReply, SyncClassicRequest,
 };
 pub use commit::KafkaCommitRequest;
-pub use consumer_protocol::{ConsumerHeartbeatRequest, ConsumerHeartbeatResponse, TopicPartitions};
+pub use consumer_protocol_types::{ConsumerHeartbeatRequest, ConsumerHeartbeatResponse, TopicPartitions};
 pub use engine::group::classic::{
     ClassicGroup, ClassicMember, ClassicPhase, JoinResult, JoinResultMember, SupportedProtocol,
 };

@@ -1,66 +1,124 @@
-//! Regular expression subscriptions of consumer group members.
+//! Finds the topics that match the regular expression of a consumer group member.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
 
+use disk::locked;
+use engine::group::{RegexMatchChange, TopicRegex};
 use engine::metadata::image::MetadataImage;
+use engine::security::ResourceKind;
 use regex::{Regex, RegexBuilder};
+use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
-use wire::ids::{GroupId, MemberId};
+use wire::ids::GroupId;
+
+use crate::RequestContext;
+use crate::access::AccessLayer;
 
 /// Maximum length of a pattern, as in Kafka. Parsing takes many times as much memory.
 const MAX_PATTERN_BYTES: usize = 32_767;
 /// Maximum memory size of one compiled regular expression.
 const MAX_REGEX_BYTES: usize = 256 << 10;
-/// Maximum number of distinct regular expressions held at a time, which limits their memory to 64 MiB.
-const MAX_REGEXES: usize = 256;
+/// Maximum number of topic names in one command.
+const MAX_NAMES_PER_CHANGE: usize = 256;
+/// An expression is evaluated again after this time, because a mirror or a token's roles can also change its matches.
+const EVALUATION_INTERVAL: Duration = Duration::from_secs(30);
 
-/// The compiled subscription regex of each member. Kept only in memory, because clients resend theirs to a
-/// new coordinator.
+/// The last evaluation of each expression in each group, so that most heartbeats visit no topic.
 #[derive(Debug, Default)]
-pub(crate) struct CompiledRegexByMember(Mutex<BTreeMap<(GroupId, MemberId), Arc<Regex>>>);
+pub(crate) struct RegexEvaluations(Mutex<BTreeMap<(GroupId, TopicRegex), RegexEvaluation>>);
 
-impl CompiledRegexByMember {
-    /// Updates a member's regex and returns the one in effect. A `pattern` of `None` keeps the current regex,
-    /// and an empty one removes it.
-    pub(crate) fn update(
-        &self,
+#[derive(Debug)]
+struct RegexEvaluation {
+    /// The topic names, the ACLs and the stored matches. A change gives each a new address.
+    inputs: [Weak<dyn Send + Sync>; 3],
+    expires_at: Instant,
+}
+
+impl RegexEvaluations {
+    fn inputs(
         image: &MetadataImage,
-        key: (GroupId, MemberId),
-        pattern: Option<&str>,
-    ) -> Result<Option<Arc<Regex>>, ApiError> {
-        let mut by_member = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let Some(pattern) = pattern else { return Ok(by_member.get(&key).cloned()) };
-        by_member.remove(&key);
-        if pattern.is_empty() {
-            return Ok(None);
-        }
-        let anchored = anchor_pattern(pattern);
-        // Members of a group usually send the same pattern, so share the compiled regex.
-        let shared = by_member.values().find(|regex| regex.as_str() == anchored).cloned();
-        let regex = match shared {
-            Some(regex) => regex,
-            None => {
-                by_member.retain(|(group, member), _| image.consumer_groups.member(group, *member).is_some());
-                let distinct: BTreeSet<&str> = by_member.values().map(|regex| regex.as_str()).collect();
-                if distinct.len() >= MAX_REGEXES {
-                    return Err(engine::group::GroupError::limit(
-                        "distinct regular expressions across all groups",
-                        MAX_REGEXES,
-                    )
-                    .into());
-                }
-                Arc::new(compile_kafka_regex(pattern)?)
-            }
-        };
-        by_member.insert(key, regex.clone());
-        Ok(Some(regex))
+        group: &GroupId,
+        regex: &TopicRegex,
+    ) -> Option<[Weak<dyn Send + Sync>; 3]> {
+        let inputs: [Arc<dyn Send + Sync>; 3] = [
+            image.names.clone(),
+            image.security_entries.clone(),
+            stored_matches(image, group, regex)?.clone(),
+        ];
+        Some(inputs.map(|input| Arc::downgrade(&input)))
     }
 
-    pub(crate) fn remove(&self, key: &(GroupId, MemberId)) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(key);
+    fn is_current(&self, image: &MetadataImage, group: &GroupId, regex: &TopicRegex) -> bool {
+        let evaluations = locked(&self.0);
+        let last = evaluations.get(&(group.clone(), regex.clone()));
+        last.zip(Self::inputs(image, group, regex)).is_some_and(|(last, inputs)| {
+            Instant::now() < last.expires_at
+                && inputs.iter().zip(&last.inputs).all(|(new, old)| new.ptr_eq(old))
+        })
     }
+
+    /// Records that the stored matches in `image` need no change, or cannot be changed.
+    pub(super) fn record(&self, image: &MetadataImage, group: &GroupId, regex: &TopicRegex) {
+        let Some(inputs) = Self::inputs(image, group, regex) else { return };
+        let (mut evaluations, now) = (locked(&self.0), Instant::now());
+        let evaluation = RegexEvaluation { inputs, expires_at: now + EVALUATION_INTERVAL };
+        if evaluations.insert((group.clone(), regex.clone()), evaluation).is_none() {
+            evaluations.retain(|_, evaluation| now < evaluation.expires_at);
+        }
+    }
+
+    /// Returns the changes that bring the stored matches of `regex` up to date, with the removals first.
+    pub(super) fn match_changes(
+        &self,
+        access: &AccessLayer,
+        context: &RequestContext,
+        image: &MetadataImage,
+        group: &GroupId,
+        regex: &TopicRegex,
+    ) -> Result<Vec<RegexMatchChange>, ApiError> {
+        if regex.expression.is_empty() || self.is_current(image, group, regex) {
+            return Ok(Vec::new());
+        }
+        let matching = matching_topics(access, context, image, &regex.expression)?;
+        let stored = stored_matches(image, group, regex).cloned().unwrap_or_default();
+        let removed = Vec::from_iter(stored.difference(&matching).cloned());
+        let added = Vec::from_iter(matching.difference(&stored).cloned());
+        let change = |added: &[String], removed: &[String]| RegexMatchChange {
+            regex: regex.clone(),
+            added: added.to_vec(),
+            removed: removed.to_vec(),
+        };
+        let removals = removed.chunks(MAX_NAMES_PER_CHANGE).map(|names| change(&[], names));
+        let additions = added.chunks(MAX_NAMES_PER_CHANGE).map(|names| change(names, &[]));
+        let changes = Vec::from_iter(removals.chain(additions));
+        if changes.is_empty() {
+            self.record(image, group, regex);
+        }
+        Ok(changes)
+    }
+}
+
+fn stored_matches<'a>(
+    image: &'a MetadataImage,
+    group: &GroupId,
+    regex: &TopicRegex,
+) -> Option<&'a Arc<BTreeSet<String>>> {
+    image.consumer_groups.get(group)?.group.members.regex_matches(regex)
+}
+
+/// Returns the topics that match the expression, and that the caller may describe.
+pub(super) fn matching_topics(
+    access: &AccessLayer,
+    context: &RequestContext,
+    image: &MetadataImage,
+    expression: &str,
+) -> Result<BTreeSet<String>, ApiError> {
+    let regex = compile_kafka_regex(expression)?;
+    let matching = image.names.keys().filter(|name| regex.is_match(name) && !image.is_detached(name));
+    Ok(matching.filter(|name| access.may_describe(context, ResourceKind::Topic, name)).cloned().collect())
 }
 
 /// Compiles a Kafka client's regular expression, which must match a whole name.

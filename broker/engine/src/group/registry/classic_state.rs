@@ -81,15 +81,14 @@ impl ConsumerGroupRegistry {
         timing: RebalanceTiming,
     ) -> Result<(GroupReply, RebalanceStatus), GroupError> {
         let entry = self.get(id).filter(|entry| entry.classic.is_some() && entry.group.members.is_empty());
-        let (GroupCommand::Join(join) | GroupCommand::JoinAsKafka(join), Some(entry)) = (command, entry)
-        else {
+        let (Some(fields), Some(entry)) = (command.as_join(), entry) else {
             return self.apply(id, command, catalog, timing);
         };
-        let mut group = Group::clone(&entry.group);
+        let (join, mut group) = (fields.join, Group::clone(&entry.group));
         if let Some(classic) = entry.classic.as_deref().filter(|classic| !classic.members.is_empty()) {
             group.upgrade(classic, catalog, self.limits.members)?;
         }
-        group.join(join, matches!(command, GroupCommand::JoinAsKafka(_)), self.limits.members)?;
+        group.join(fields, self.limits.members)?;
         group.rebalance(
             catalog,
             RebalanceReason::Joined { client_id: join.client_id.clone() },
@@ -133,12 +132,10 @@ impl ConsumerGroupRegistry {
         }
         let classic = self.get(id).and_then(|entry| entry.classic.as_ref());
         let Some(classic) = classic.filter(|classic| !classic.members.is_empty()) else { return Ok(()) };
-        match command {
-            GroupCommand::Join(_) | GroupCommand::JoinAsKafka(_) | GroupCommand::SetPaused { .. } => {
-                Err(GroupError::InconsistentProtocol { protocol_type: classic.protocol_type.clone() })
-            }
-            _ => Ok(()),
+        if command.as_join().is_some() || matches!(command, GroupCommand::SetPaused { .. }) {
+            return Err(GroupError::InconsistentProtocol { protocol_type: classic.protocol_type.clone() });
         }
+        Ok(())
     }
 
     pub(super) fn check_committer(

@@ -42,7 +42,7 @@ fn loaded_group(members: u128) -> GroupRegistryFixture {
     let mut group = Group::new(0);
     for n in 1..=members {
         let GroupCommand::Join(join) = join_all_topics(n) else { panic!() };
-        group.join(&join, false, 5_000).unwrap();
+        group.join((&join).into(), 5_000).unwrap();
     }
     group.rebalance(&fixture.topics, RebalanceReason::Joined { client_id: String::new() }, None);
     let entry = GroupWithOffsets::new(reload(&group), BTreeMap::new());

@@ -92,9 +92,13 @@ pub(crate) fn renew(
 /// coordinator has.
 pub(crate) fn resolve_takeovers(core: &SharedMetadataContext, commands: &mut [Command]) {
     let joins = commands.iter_mut().filter_map(|command| match command {
-        Command::Group { id, command: GroupCommand::Join(join) | GroupCommand::JoinAsKafka(join) } => {
-            Some((id, join))
-        }
+        Command::Group {
+            id,
+            command:
+                GroupCommand::Join(join)
+                | GroupCommand::JoinAsKafka(join)
+                | GroupCommand::JoinWithRegex { join, .. },
+        } => Some((id, join)),
         _ => None,
     });
     let mut is_ready = None;

@@ -148,14 +148,11 @@ impl MetadataState {
             groups.run_pending_rebalance(&id, pending, &self.image);
         }
         for (command, reply) in commands.iter().zip(replies) {
-            let Command::Group { id, command: GroupCommand::Join(join) | GroupCommand::JoinAsKafka(join) } =
-                command
-            else {
-                continue;
-            };
-            if ids.contains(id)
+            if let Command::Group { id, command } = command
+                && let Some(fields) = command.as_join()
+                && ids.contains(id)
                 && reply.is_ok()
-                && let Some(joined) = groups.join_reply(id, join.member)
+                && let Some(joined) = groups.join_reply(id, fields.join.member)
             {
                 *reply = Ok(CommandReply::Group(joined));
             }

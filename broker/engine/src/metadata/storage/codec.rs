@@ -70,6 +70,8 @@ pub(crate) const REINSTATED_REPLICAS: u8 = 29;
 pub(crate) const OFFSET_GAPS: u8 = 30;
 /// Snapshot part with the user who set the topic of each cron schedule.
 pub(crate) const CRON_USERS: u8 = 31;
+/// Envelope kind of a snapshot section with the regular expressions of group members, and their matches.
+pub(crate) const REGEX_SUBSCRIPTIONS: u8 = 32;
 
 /// Encodes `value` in an envelope of the given kind.
 ///

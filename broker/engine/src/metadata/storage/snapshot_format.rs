@@ -121,6 +121,7 @@ impl AppliedMetadataState {
         }
         groups::append_classic(&image.consumer_groups, &mut bytes)?;
         groups::append_consumer_protocol(&image.consumer_groups, &mut bytes)?;
+        groups::append_regexes(&image.consumer_groups, &mut bytes)?;
         if !image.jobs.is_empty() || !image.removed_brokers.is_empty() {
             let jobs: Vec<&Job> = image.jobs.values().map(|job| &**job).collect();
             codec::append(codec::JOBS, &(jobs, &*image.removed_brokers), &mut bytes)?;
@@ -316,6 +317,7 @@ impl SnapshotDecoder {
             codec::TERM_HISTORY => self.terms = part.decode()?,
             codec::MIXED_GROUP => self.consumer_groups.decode_mixed_part(part)?,
             codec::CONSUMER_PROTOCOL_MEMBERS => self.consumer_groups.decode_consumer_protocol_part(part)?,
+            codec::REGEX_SUBSCRIPTIONS => self.consumer_groups.decode_regex_part(part)?,
             codec::CLASSIC => self.consumer_groups.decode_classic_part(part)?,
             codec::TRANSACTIONS => {
                 let stored: Vec<(String, TransactionMetadata)> = part.decode()?;

@@ -89,7 +89,7 @@ pub(super) struct JoiningMembers {
 impl JoiningMembers {
     pub(super) fn from_command(command: &GroupCommand, before: Option<&GroupWithOffsets>) -> Option<Self> {
         let (ids, time_ms) = match command {
-            GroupCommand::Join(join) | GroupCommand::JoinAsKafka(join) => (vec![join.member], join.time_ms),
+            _ if let Some(fields) = command.as_join() => (vec![fields.join.member], fields.join.time_ms),
             GroupCommand::JoinMixed { member, details, .. } => (vec![*member], details.joined_ms),
             GroupCommand::StoreClassic { group, time_ms }
             | GroupCommand::StoreClassicAtEpoch { group, time_ms, .. } => {
@@ -129,7 +129,9 @@ impl MetadataState {
         members.ids.sort_by_key(|member| !members.running.contains(member));
         for member in members.ids {
             let subscription = member_subscription(entry, member).unwrap_or_default();
-            for name in &subscription.topics {
+            let joined = entry.group.members.get(&member).into_iter();
+            let matches = joined.flat_map(|joined| entry.group.members.matching_names(joined));
+            for name in subscription.topics.iter().chain(matches) {
                 // An operator or a mirror can set a group's offsets before it has members.
                 let was_subscribed = image.topic(name).is_some_and(|topic| {
                     entry.offsets.contains_key(&topic.id)

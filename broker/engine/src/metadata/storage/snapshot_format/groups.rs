@@ -10,7 +10,8 @@ use wire::ids::{GroupId, MemberId, PartitionIndex, TopicId};
 
 use crate::group::classic::ClassicGroup;
 use crate::group::{
-    ClassicMembership, ConsumerGroupRegistry, Group, GroupWithOffsets, OffsetAndMetadata, TopicOffsets,
+    ClassicMembership, ConsumerGroupRegistry, Group, GroupWithOffsets, OffsetAndMetadata, RegexMatchChange,
+    TopicOffsets, TopicRegex,
 };
 use crate::metadata::storage::codec;
 use crate::metadata::storage::codec::MetadataDecodeError;
@@ -85,6 +86,27 @@ pub(super) fn append_consumer_protocol(
         (!members.is_empty()).then_some((id, members))
     });
     codec::append_list(codec::CONSUMER_PROTOCOL_MEMBERS, by_group, snapshot)
+}
+
+/// Appends each distinct regular expression of each group, with its members and its matches.
+pub(super) fn append_regexes(
+    groups: &ConsumerGroupRegistry,
+    snapshot: &mut Vec<u8>,
+) -> Result<(), CodecError> {
+    let regexes = groups.with_members().flat_map(|(group, entry)| {
+        let mut by_regex = BTreeMap::<&TopicRegex, Vec<MemberId>>::new();
+        for (id, member) in entry.group.members.iter() {
+            member
+                .regex
+                .as_deref()
+                .into_iter()
+                .for_each(|regex| by_regex.entry(regex).or_default().push(*id));
+        }
+        let with_members =
+            move |(regex, matches)| (group, regex, by_regex.remove(regex).unwrap_or_default(), matches);
+        entry.group.members.regexes().map(with_members)
+    });
+    codec::append_list(codec::REGEX_SUBSCRIPTIONS, regexes, snapshot)
 }
 
 /// Packs groups and offset blocks into snapshot parts.
@@ -171,6 +193,22 @@ impl GroupsSnapshotDecoder {
                     return Err(MetadataDecodeError::Inconsistent("unknown consumer protocol member"));
                 }
             }
+        }
+        Ok(())
+    }
+
+    /// Decodes regular expressions, whose members an earlier part contains.
+    pub(super) fn decode_regex_part(&mut self, envelope: Envelope<'_>) -> Result<(), MetadataDecodeError> {
+        let unknown = || MetadataDecodeError::Inconsistent("unknown member with a regular expression");
+        for (group, regex, ids, added) in
+            envelope.decode::<Vec<(GroupId, TopicRegex, Vec<MemberId>, Vec<String>)>>()?
+        {
+            let (members, shared) =
+                (&mut self.groups.get_mut(&group).ok_or_else(unknown)?.members, Arc::new(regex.clone()));
+            if !ids.into_iter().all(|id| members.set_regex(id, shared.clone())) {
+                return Err(unknown());
+            }
+            members.change_matches(&RegexMatchChange { regex, added, removed: Vec::new() });
         }
         Ok(())
     }

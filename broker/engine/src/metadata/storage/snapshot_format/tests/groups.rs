@@ -367,6 +367,38 @@ fn member_protocol_survives_a_snapshot() {
 }
 
 #[test]
+fn matches_of_a_regular_expression_are_shared_and_survive_a_snapshot() {
+    let id = GroupId("g".into());
+    let join_with = |n, added: &[&str]| {
+        let regex = crate::group::TopicRegex { expression: "logs.*".into(), principal: "ann".into() };
+        let added = added.iter().map(|name| (*name).to_owned()).collect();
+        let change = crate::group::RegexMatchChange { regex, added, removed: Vec::new() };
+        let command = GroupCommand::JoinWithRegex { join: join(n), is_kafka_reader: true, change };
+        Command::Group { id: id.clone(), command }
+    };
+    assert_eq!(encode_commands(&[join_with(1, &[])]).unwrap()[16], 17, "variant index");
+    let mut cluster = MetadataFixture::with_brokers(1);
+    cluster.apply_ok(Command::CreateTopic(new_topic(1, "logs", 2, 1)));
+    cluster.apply_ok(join_with(1, &["logs"]));
+    cluster.apply_ok(join_with(2, &[]));
+    let last = Some(LogPosition { term: 1, index: cluster.state.image().version });
+    let applied =
+        AppliedMetadataState { state: cluster.state.clone(), last, ..AppliedMetadataState::default() };
+    let restored = AppliedMetadataState::decode_snapshot(&applied.encode_snapshot().unwrap()).unwrap();
+    assert_same_state(&restored, &applied);
+
+    cluster.state = restored.state;
+    for (n, partitions) in [(1, 2), (2, 0)] {
+        let command = GroupCommand::Leave { member: member(n), keep_assignment: false, time_ms: 1 };
+        cluster.apply_ok(Command::Group { id: id.clone(), command });
+        let image = cluster.state.image();
+        let group = &image.consumer_groups.get(&id).unwrap().group;
+        assert_eq!(group.assignment.owned_by(member(2)).count(), partitions);
+        assert_eq!(group.members.regexes().count(), usize::from(partitions > 0));
+    }
+}
+
+#[test]
 fn mixed_group_encoding_is_stable() {
     fn payload<T: serde::Serialize>(value: &T) -> Vec<u8> {
         codec::encode(codec::FIELD, value).unwrap().split_off(12)

@@ -182,6 +182,7 @@ fn largest_classic_and_mixed_groups_decode() {
         joined_ms: 1,
         is_away: false,
         is_kafka_reader: false,
+        regex: None,
         classic: Some(Arc::new(ClassicMembership { details, generation: 1, epoch, is_revoking: false })),
     };
     let mixed = GroupWithOffsets::new(
