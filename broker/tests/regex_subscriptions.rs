@@ -2,19 +2,23 @@
 
 use std::collections::BTreeSet;
 
-use api::{ConsumerHeartbeatRequest, RequestContext, TopicPartitions};
+use api::{AclOperation, AclRule, ConsumerHeartbeatRequest, RequestContext, ResourceKind, TopicPartitions};
 use broker::config::StorageMode;
 use futures::future::join_all;
 use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
+use wire::ids::{GroupId, PartitionIndex, TopicIdPartition};
 
+use crate::security::{self, allow_acl, broker_context, cert_principal, context_for};
 use crate::support::{TEST_TIMEOUT, TestBroker, config, poll_until, rest, start, start_on, start_with};
 
-/// The only member of its group.
+/// A member, and what it has last been assigned.
 #[derive(Default)]
 struct KafkaMember {
     group: String,
+    /// The address from which it connects as the user `app`, or `None` if it is anonymous.
+    host: Option<&'static str>,
     epoch: i32,
     owned: Vec<TopicPartitions>,
 }
@@ -39,17 +43,31 @@ impl KafkaMember {
         for _ in 0..2 {
             let heartbeat = ConsumerHeartbeatRequest {
                 group: self.group.clone(),
-                member: "m".into(),
+                member: self.host.unwrap_or("m").into(),
                 epoch: self.epoch,
                 owned: Some(self.owned.clone()),
                 ..std::mem::take(&mut request)
             };
-            let context = RequestContext::anonymous("test", Instant::now() + TEST_TIMEOUT);
-            let response = broker.node.api().groups.consumer_group_heartbeat(&context, heartbeat).await?;
+            let response =
+                broker.node.api().groups.consumer_group_heartbeat(&self.context(), heartbeat).await?;
             (self.epoch, self.owned) = (response.epoch, response.assignment.unwrap());
         }
         let image = broker.node.api().mirrors.watch().borrow().clone();
         Ok(self.owned.iter().map(|owned| image.topic_by_id(owned.topic).unwrap().name.clone()).collect())
+    }
+
+    fn context(&self) -> RequestContext {
+        match self.host {
+            Some(host) => RequestContext { host: host.parse().ok(), ..context_for(cert_principal("app")) },
+            None => RequestContext::anonymous("test", Instant::now() + TEST_TIMEOUT),
+        }
+    }
+
+    async fn leave(&mut self, broker: &TestBroker) {
+        let (group, member) = (self.group.clone(), "m".into());
+        let request = ConsumerHeartbeatRequest { group, member, epoch: -1, ..Default::default() };
+        broker.node.api().groups.consumer_group_heartbeat(&self.context(), request).await.unwrap();
+        (self.epoch, self.owned) = (0, Vec::new());
     }
 
     async fn topics(&mut self, broker: &TestBroker) -> Vec<String> {
@@ -102,7 +120,7 @@ async fn regular_expression_follows_the_topics_after_a_restart() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn neither_the_matches_nor_the_regular_expressions_have_the_limits_of_names() {
     let mut settings = config();
-    settings.groups.session_timeout_ms = 900_000;
+    (settings.groups.session_timeout_ms, settings.limits.consumer_group_bytes) = (900_000, Some(1 << 20));
     let broker = start_with(settings).await;
     let mut member = KafkaMember::new("all");
     member.send(&broker, None, Some("t.*")).await.unwrap();
@@ -118,6 +136,21 @@ async fn neither_the_matches_nor_the_regular_expressions_have_the_limits_of_name
         assert_eq!(topics.unwrap(), [name.clone()].into());
     });
     join_all(joins).await;
+
+    // Other groups use up the memory of all groups.
+    let mut fillers = (0..).map(|number| KafkaMember::new(&format!("filler{number}")));
+    for count in [200, 20, 1] {
+        let missing = Vec::from_iter((0..count).map(|number| format!("u{number:0>248}")));
+        let missing = Vec::from_iter(missing.iter().map(String::as_str));
+        while fillers.next().unwrap().send(&broker, Some(&missing), None).await.is_ok() {}
+    }
+    for number in 270..280 {
+        broker.topic(&format!("t{number:0>248}"), 1).await;
+    }
+    assert_eq!(member.topics(&broker).await, names, "a running member keeps its topics");
+    member.leave(&broker).await;
+    let topics = member.send(&broker, None, Some("t.*")).await.unwrap();
+    assert!(topics.len() >= 256, "a restarted member gets the topics that fit, not {}", topics.len());
     broker.stop().await;
 }
 
@@ -131,5 +164,55 @@ async fn join_that_exceeds_a_limit_is_explained() {
     let explain = async || rest::get(rest::http(&broker), "/api/v1/explain/cluster").await.1["causes"].take();
     let causes = poll_until(explain, |causes| causes.to_string().contains("join-rejected")).await;
     assert!(causes.to_string().contains("big"), "{causes}");
+    broker.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn topic_that_is_created_while_the_group_is_empty_is_read_from_its_first_record() {
+    let broker = start().await;
+    let mut member = KafkaMember::new("g");
+    member.send(&broker, None, Some("logs[.].*")).await.unwrap();
+    member.leave(&broker).await;
+    join_all(["logs.a", "audit.a"].map(|name| broker.topic(name, 1))).await;
+    for (regex, topic, is_new) in [("logs[.].*", "logs.a", true), ("audit[.].*", "audit.a", false)] {
+        member.send(&broker, None, Some(regex)).await.unwrap();
+        member.leave(&broker).await;
+        let image = broker.node.api().mirrors.watch().borrow().clone();
+        let partition =
+            TopicIdPartition { topic: image.topic(topic).unwrap().id, partition: PartitionIndex(0) };
+        assert_eq!(
+            image.is_new_partition(&GroupId("g".into()), partition, &config().groups),
+            is_new,
+            "{topic}"
+        );
+    }
+    broker.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn members_of_one_user_match_only_the_topics_that_their_hosts_may_read() {
+    let broker = security::start().await;
+    let hosts = [("10.0.0.1", "logs.a"), ("10.0.0.2", "logs.b")];
+    let mut acls = vec![allow_acl("app", AclOperation::Read, ResourceKind::Group, "g")];
+    for (host, topic) in hosts {
+        let request = api::CreateTopicRequest { name: topic.into(), partitions: 1, ..Default::default() };
+        broker.node.api().topics.create_topic(&broker_context(), request).await.unwrap();
+        acls.push(AclRule {
+            host: host.into(),
+            ..allow_acl("app", AclOperation::Read, ResourceKind::Topic, topic)
+        });
+    }
+    broker.node.api().access.alter_acls(&broker_context(), acls, true).await.unwrap();
+    let mut members = hosts.map(|(host, _)| KafkaMember { host: Some(host), ..KafkaMember::new("g") });
+    for regex in [Some("logs[.].*"), None] {
+        for (member, (_, topic)) in members.iter_mut().zip(hosts) {
+            assert_eq!(member.send(&broker, None, regex).await.unwrap(), [topic.to_owned()].into());
+        }
+    }
+    let epochs = members.each_ref().map(|member| member.epoch);
+    for member in &mut members {
+        member.topics(&broker).await;
+    }
+    assert_eq!(members.map(|member| member.epoch), epochs, "the group is stable");
     broker.stop().await;
 }

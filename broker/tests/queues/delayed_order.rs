@@ -29,6 +29,11 @@ async fn records_of_a_key_arrive_by_due_time_and_then_in_the_order_of_their_writ
     let mut expected = Vec::from_iter(0..RECORDS);
     expected.sort_by_key(|number| (key(*number), delay_ms(*number)));
     assert_eq!(arrived, expected);
+
+    let metrics = brokers[0].get("/metrics").await.1;
+    let entries = metrics.lines().find_map(|line| line.strip_prefix("altair_wal_entries_total "));
+    let entries: u64 = entries.unwrap().parse().unwrap();
+    assert!(entries < RECORDS * 2 / 3, "the records of a key share their writes, but took {entries} entries");
     for broker in brokers {
         broker.stop().await;
     }
