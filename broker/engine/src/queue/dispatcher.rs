@@ -112,6 +112,8 @@ pub struct QueueDispatcher {
     final_leases: [PackedTable<2, 1>; 2],
     /// Delayed records that were cancelled before their first delivery.
     cancelled: PackedTable<1, 1>,
+    /// The records in `delayed` that were due when they were read, and that an earlier leader may have delivered.
+    overdue: PackedTable<1, 1>,
     /// Total size of the records cached in memory.
     cached_bytes: usize,
 }
@@ -160,6 +162,7 @@ impl QueueDispatcher {
             acked_unread: OffsetRanges::default(),
             final_leases: Default::default(),
             cancelled: PackedTable::default(),
+            overdue: PackedTable::default(),
             cached_bytes: 0,
         }
     }
@@ -235,6 +238,9 @@ impl QueueDispatcher {
         let is_undelivered = retry.attempts == 0 && held.is_none();
         let must_wait = due_ms > now_ms || self.is_ordered_by_due_time;
         if must_wait && is_undelivered && key.is_none() && expires_ms == i64::MAX && !is_acked {
+            if due_ms <= now_ms {
+                self.overdue.insert([offset]);
+            }
             return self.add_delayed((due_ms, offset));
         }
         self.cached_bytes += record.as_ref().map_or(0, |_| bytes);

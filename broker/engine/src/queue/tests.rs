@@ -537,6 +537,22 @@ fn seek_expires_leases() {
 }
 
 #[test]
+fn record_that_an_earlier_leader_may_have_delivered_is_not_cancellable() {
+    let policy = DeliveryPolicy { keyed: false, max_attempts: 0 };
+    let mut dispatcher = QueueDispatcher::new(&AckState::default(), policy, 0);
+    dispatcher.order_by_due_time();
+    for (offset, due_ms) in (0..).zip([100, 101, 300]) {
+        let (key, expires_ms) = (None, i64::MAX);
+        dispatcher.add_record(
+            DispatcherInputRecord { offset, key, due_ms, expires_ms, bytes: 1, record: None },
+            200,
+        );
+    }
+    dispatcher.tick(200);
+    assert_eq!([0, 1, 2].map(|offset| dispatcher.is_cancellable(offset)), [false, false, true].map(Some));
+}
+
+#[test]
 fn delayed_record_is_cancellable_until_it_is_due_or_fails() {
     let policy = DeliveryPolicy { keyed: false, max_attempts: 0 };
     let mut dispatcher = QueueDispatcher::new(&AckState::default(), policy, 0);

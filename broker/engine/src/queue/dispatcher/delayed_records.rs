@@ -120,6 +120,7 @@ impl QueueDispatcher {
             && self.may_promote()
         {
             self.delayed.remove((due_ms, offset));
+            self.overdue.remove([offset]);
             if self.cancelled.remove([offset]).is_none() {
                 self.due_credits -= 1;
                 self.unpack(offset);
@@ -138,6 +139,7 @@ impl QueueDispatcher {
     /// Cancels a delayed record that was never delivered. Its due time is unknown, so it leaves `delayed` later.
     pub(super) fn cancel_delayed(&mut self, offset: u64) {
         self.cancelled.insert([offset]);
+        self.overdue.remove([offset]);
         if self.cancelled.len() > self.delayed.len() / 8 {
             let mut remaining = DueTimeIndex::default();
             self.delayed_from((i64::MIN, 0)).for_each(|entry| remaining.insert(entry));

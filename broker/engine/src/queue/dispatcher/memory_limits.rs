@@ -46,6 +46,7 @@ impl QueueDispatcher {
             + self.backoff.memory_bytes()
             + self.backoff_keys.memory_bytes()
             + self.cancelled.memory_bytes()
+            + self.overdue.memory_bytes()
             + self.parked.values().map(|offsets| offsets.memory_bytes()).sum::<usize>()
             + self.unread_leases.len() * UNREAD_LEASE_BYTES
             + self.acked_unread.memory_bytes()

@@ -112,7 +112,7 @@ impl QueueDispatcher {
         let is_cancellable = |entry: &UnackedRecord| {
             matches!(entry.state, RecordDeliveryState::Delayed(_)) && entry.failures == 0
         };
-        Some(self.entry(offset).as_deref().is_none_or(is_cancellable))
+        Some(self.overdue.get([offset]).is_none() && self.entry(offset).as_deref().is_none_or(is_cancellable))
     }
 
     /// Acknowledges a record without a lease, even if a worker holds it or it has never been delivered.
