@@ -318,7 +318,7 @@ impl QueueLayer {
         worker: Option<WorkerStatus>,
     ) -> Result<ReceiveResponse, ApiError> {
         let task = self.registry.task_handle(queue).ok_or_else(not_leader_error)?;
-        let (reply, response) = oneshot::channel();
+        let (reply, mut response) = oneshot::channel();
         let no_wait = request.wait.is_zero();
         let waiter = PendingReceive {
             max_records: request.max_records.max(1),
@@ -341,7 +341,14 @@ impl QueueLayer {
             return Err(not_leader_error());
         }
         let wait = if no_wait { NO_WAIT_TIMEOUT } else { request.wait };
-        let delivered = timeout_at(Instant::now() + wait, response).await.ok().and_then(Result::ok);
+        let delivered = timeout_at(Instant::now() + wait, &mut response).await.map_or_else(
+            |_| {
+                // Records that were sent at this moment would stay leased.
+                response.close();
+                response.try_recv().ok()
+            },
+            Result::ok,
+        );
         let records: Vec<_> = delivered
             .transpose()?
             .iter()

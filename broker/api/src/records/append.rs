@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use engine::config::StorageMode;
 use engine::metadata::image::MetadataImage;
-use engine::partition::{Acks, PartitionProduceRequest, ProduceReceipt, Replica};
+use engine::partition::{Acks, BatchOutcome, PartitionProduceRequest, ProduceReceipt, Replica};
 use engine::transaction::{ProducerIdentity, untag_producer_id};
 use futures::future::join_all;
 use tokio::time::Instant;
@@ -77,6 +77,36 @@ impl RecordsLayer {
             || Err(invalid("the request contains no records", "send at least one record")),
             |outcome| outcome.result,
         )
+    }
+
+    /// Like [`Self::write_internal_record`] for each record in turn, but in one request. Writes nothing and returns `None`
+    /// if a record is invalid, or if they belong to different partitions. After an error that is not definite, any
+    /// of them may have been written.
+    pub(crate) async fn write_internal_records_together(
+        &self,
+        topic: &str,
+        records: Vec<(Option<PartitionIndex>, UnencodedRecord, IdempotencyKey)>,
+    ) -> Option<Result<(), ApiError>> {
+        let image = self.access.deps().metadata.image();
+        let is_indexed = image.topic(topic)?.has_key_index();
+        let (mut together, mut budget) = (None::<ValidatedBatches>, RequestBudget::default());
+        for (partition, record, key) in records {
+            let (partition, payload) =
+                (partition.filter(|_| !is_indexed), ProducePayload::Records(vec![record]));
+            let item = ProduceItem { topic: topic.to_owned(), partition, payload };
+            let next = self.prepare_item(&image, (0, item), Some(&key), &mut budget).pop()?.ok()?;
+            match &mut together {
+                None => together = Some(ValidatedBatches { checksums: None, ..next }),
+                Some(all) if all.partition == next.partition => all.batches.extend(next.batches),
+                Some(_) => return None,
+            }
+        }
+        let options = ProduceWriteOptions::durable(Instant::now() + INTERNAL_WRITE_TIMEOUT);
+        Some(self.submit_batches(&image, together?, options).await.result.map(drop).map_err(|error| {
+            // The partition has stored the other batches. A reused key is such a rejection, too.
+            let is_partial = BatchOutcome::is_rejection(error.code) || !error.retriable();
+            if is_partial { ApiError { code: ErrorCode::OutcomeUnknown, ..error } } else { error }
+        }))
     }
 
     /// True if a partition remembers a [`Self::write_internal_record`] with this key. Writes nothing.

@@ -9,7 +9,6 @@ pub(crate) use crate::invalid;
 pub(crate) use crate::records::produce_types::DELIVER_AT_HEADER;
 pub(crate) use crate::records::produce_types::EXPIRES_AT_HEADER;
 pub(crate) use engine::queue::SCHEDULE_QUEUE_ID;
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,14 +16,10 @@ use bytes::Bytes;
 use engine::group::Subscription;
 use engine::metadata::feature_level;
 use engine::metadata::image::{MetadataImage, Topic};
-use engine::metadata::mirror::TopicRole;
 use engine::metadata::topic::config::{BASELINE_BATCH_BYTES_MAX, TopicConfig};
-use engine::queue::{Backoff, QueueDefinition, QueueSettings};
-use engine::runtime::{TaskScope, TaskSubject};
-use futures::StreamExt as _;
-use futures::future::{BoxFuture, OptionFuture, join_all};
-use futures::stream::FuturesUnordered;
-use tokio::time::{Instant, timeout};
+use engine::queue::{QueueDefinition, QueueSettings};
+use futures::future::join_all;
+use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{GroupId, PartitionIndex, TopicId, TopicPartition};
@@ -32,9 +27,6 @@ use wire::record::OwnedRecord;
 use wire::topic_name;
 
 use crate::queues::QueueLayer;
-use crate::queues::request_response_types::{LeasedRecord, ReceiveRequest, RequestedSettlement, Settlement};
-use crate::queues::runtime::actor::command::QueueCommand;
-use crate::queues::runtime::due_record_order::{DueRecordQueues, OrderingKey};
 use crate::records::idempotency::IdempotencyKey;
 use crate::records::produce_types::ProduceWriteOptions;
 use crate::records::produce_types::TARGET_TOPIC_ID_HEADER;
@@ -44,7 +36,7 @@ use crate::{
 };
 
 /// Headers that name the target topic and partition of a delayed record.
-const TARGET_TOPIC_HEADER: &str = "altair-schedule-topic";
+pub(super) const TARGET_TOPIC_HEADER: &str = "altair-schedule-topic";
 const TARGET_PARTITION_HEADER: &str = "altair-schedule-partition";
 /// The last header of a cron schedule's tick. A producer's record always ends with its delivery time instead.
 const TICK_HEADER: &str = "altair-schedule-tick";
@@ -56,14 +48,6 @@ pub(crate) const SCHEDULE_PARTITIONS: u32 = wire::limits::SCHEDULE_PARTITIONS;
 /// Segment size of the schedule topic. It is small because a segment is deleted or rewritten as a whole.
 const SEGMENT_BYTES: u64 = 64 << 20;
 
-/// Maximum number of due records that one broker has leased, and so of its concurrent writes.
-const MAX_CONCURRENT_WRITES: usize = 256;
-/// Maximum wait for a metadata change before checking again whether this broker leads schedule partitions.
-const LEADERSHIP_POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// Lease duration for writing a due record, which can wait for all other leased records. It ends with the leadership.
-const LEASE_DURATION: Duration = Duration::from_secs(600);
-/// Timeout for the metadata refresh when a target topic is unknown to this broker.
-const METADATA_REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum delay of a record, in milliseconds (about ten years).
 const MAX_DELAY_MS: i64 = 10 * 366 * 24 * 3_600_000;
 /// A list response takes no more records once it reaches this size, in bytes.
@@ -156,19 +140,6 @@ struct ImmediateOrDelayedRecords {
     indexes: Vec<usize>,
     /// The target topic and partition, if the records are delayed.
     delayed_to: Option<(String, Option<PartitionIndex>)>,
-}
-
-/// The id of a deleted or read-only topic, and the topic name that the delayed records were sent to.
-type UnwritableTargetTopic = (TopicId, String);
-
-/// The outcome of trying to write a due record to its target topic.
-enum DueRecordWriteOutcome {
-    /// Settle the record's lease with this outcome.
-    Settle(RequestedSettlement),
-    /// Like `Settle`, after an error that the next record with the same key would also wait for.
-    Unavailable(RequestedSettlement),
-    /// Park the record, because its target topic is read-only, or deleted but can still be restored.
-    Park(UnwritableTargetTopic),
 }
 
 /// Converts a record's TTL, counted from `from_ms`, into an expiry header.
@@ -358,197 +329,6 @@ impl QueueLayer {
             )
             .await
     }
-
-    /// Settles a due record after its write. If the settlement is lost, the write is retried and deduplicated. Returns
-    /// the target topic if the record was parked.
-    async fn settle_due(
-        &self,
-        leased: LeasedRecord,
-        outcome: DueRecordWriteOutcome,
-    ) -> Option<UnwritableTargetTopic> {
-        let outcome = match outcome {
-            DueRecordWriteOutcome::Settle(outcome) | DueRecordWriteOutcome::Unavailable(outcome) => outcome,
-            DueRecordWriteOutcome::Park(topic) => {
-                if let (Some(task), Ok(lease)) =
-                    (self.registry.task_handle(SCHEDULE_QUEUE_ID), leased.lease.parse())
-                {
-                    task.send(QueueCommand::Park(lease, topic.0)).await;
-                }
-                return Some(topic);
-            }
-        };
-        let settlement = Settlement { lease: leased.lease, outcome };
-        for rejected in
-            self.settle_local(SCHEDULE_QUEUE_ID, vec![settlement]).await.into_iter().filter_map(Result::err)
-        {
-            tracing::debug!(error = %rejected, "failed to mark a delayed record as processed");
-        }
-        None
-    }
-
-    /// Leases due records from the partitions that this broker leads. If it leads none, waits briefly for a
-    /// metadata change and returns no records. Returns `None` once the broker has shut down.
-    async fn receive_due(self, request: ReceiveRequest) -> Option<Vec<LeasedRecord>> {
-        let mut images = self.access.deps().metadata.watch();
-        match self.receive_local(SCHEDULE_QUEUE_ID, &request).await {
-            Ok(due) => Some(due),
-            // The queue tasks may process this metadata image slightly later, so the wait has a timeout.
-            Err(_) => match timeout(LEADERSHIP_POLL_INTERVAL, images.changed()).await {
-                Ok(Err(_)) => None,
-                Ok(Ok(())) | Err(_) => Some(Vec::new()),
-            },
-        }
-    }
-
-    /// Writes a due record to its target topic. The attempt counts as a failure only if the write may have
-    /// succeeded, because a failure makes the record impossible to cancel.
-    async fn write_due(&self, leased: &LeasedRecord) -> DueRecordWriteOutcome {
-        let metadata = &self.access.deps().metadata;
-        let image = metadata.image();
-        let (topic, partition, record) = unwrap_delayed(&image, &leased.record);
-        if topic.is_empty() {
-            // The record has no target, so it was written to the schedule topic directly.
-            return DueRecordWriteOutcome::Settle(RequestedSettlement::Done);
-        }
-        if let Some(deleted) = deleted_target(&image, &leased.record) {
-            return DueRecordWriteOutcome::Park(deleted);
-        }
-        if let Some(target) = target_topic(&image, &leased.record)
-            && image.mirrors.role(target.id) != TopicRole::Writable
-        {
-            return DueRecordWriteOutcome::Park((target.id, topic));
-        }
-        let key = due_key(leased.partition, leased.record.offset.0);
-        let written =
-            self.records.write_internal_record(&topic, partition, record, (&key, Some(&leased.record))).await;
-        // A record that its topic rejects is the client's fault, which `explain` reports separately.
-        if let Some(target) = image.topic(&topic)
-            && written.as_ref().err().is_none_or(|error| error.retriable())
-        {
-            self.access.task_failures().record(
-                "delivering delayed records",
-                TaskSubject::Topic(target.id),
-                &written,
-            );
-        }
-        let Err(error) = written else {
-            return DueRecordWriteOutcome::Settle(RequestedSettlement::Done);
-        };
-        let backoff = retry_backoff(leased);
-        if !matches!(error.code, ErrorCode::UnknownTopic | ErrorCode::UnknownPartition) {
-            tracing::warn!(%topic, %error, "failed to write a delayed record to its topic, will retry");
-            let may_be_written = !error.definite();
-            let retry = if may_be_written {
-                RequestedSettlement::Failed(error.to_string())
-            } else {
-                RequestedSettlement::Release(backoff)
-            };
-            let is_unavailable = may_be_written || error.retriable();
-            return if is_unavailable {
-                DueRecordWriteOutcome::Unavailable(retry)
-            } else {
-                DueRecordWriteOutcome::Settle(retry)
-            };
-        }
-        // This broker's metadata may be stale.
-        let is_current = metadata.refresh(Instant::now() + METADATA_REFRESH_TIMEOUT).await.is_ok();
-        let image = metadata.image();
-        if let Some(deleted) = deleted_target(&image, &leased.record) {
-            return DueRecordWriteOutcome::Park(deleted);
-        }
-        let target_exists = target_topic(&image, &leased.record)
-            .is_some_and(|topic| partition.is_none_or(|partition| topic.partition(partition).is_some()));
-        if target_exists || !is_current {
-            return DueRecordWriteOutcome::Settle(RequestedSettlement::Release(backoff));
-        }
-        tracing::warn!(%topic, %error, "dropping a delayed record because its topic or partition no longer exists");
-        DueRecordWriteOutcome::Settle(RequestedSettlement::Done)
-    }
-
-    /// Unparks the records whose target topic was restored, purged, replaced or made writable. Other topics
-    /// remain in `parked_topics`.
-    async fn unpark_resolved(&self, parked_topics: &mut BTreeSet<UnwritableTargetTopic>) {
-        let image = self.access.deps().metadata.image();
-        // If another topic has taken the name, the records go to that topic.
-        let is_unwritable = |(id, name): &UnwritableTargetTopic| {
-            image.topic_by_id(*id).is_some_and(|topic| match topic.deleted_ms {
-                Some(_) => image.topic(name).is_none(),
-                None => image.mirrors.role(*id) != TopicRole::Writable,
-            })
-        };
-        let changed: Vec<TopicId> =
-            parked_topics.extract_if(.., |target| !is_unwritable(target)).map(|(id, _)| id).collect();
-        if !changed.is_empty()
-            && let Some(task) = self.registry.task_handle(SCHEDULE_QUEUE_ID)
-        {
-            task.send(QueueCommand::Unpark(changed)).await;
-        }
-    }
-}
-
-/// Spawns the task that writes due records to their topics, for the schedule partitions that this broker
-/// leads. It runs until the scope is cancelled.
-pub(crate) fn spawn_scheduler(api: &QueueLayer, tasks: &TaskScope) {
-    let (api, stop) = (api.clone(), tasks.token());
-    tasks.spawn("schedule", async move {
-        let (mut writes, mut settlements) = (FuturesUnordered::new(), FuturesUnordered::new());
-        let mut waiting = DueRecordQueues::default();
-        let write = async |leased: LeasedRecord| (api.write_due(&leased).await, leased);
-        let (mut parked_topics, mut images) = (BTreeSet::new(), api.access.deps().metadata.watch_topology());
-        let mut receiving: Option<BoxFuture<'static, Option<Vec<LeasedRecord>>>> = None;
-        loop {
-            let capacity = MAX_CONCURRENT_WRITES - writes.len() - settlements.len() - waiting.len();
-            if receiving.is_none() && capacity > 0 {
-                let request = ReceiveRequest {
-                    queue: SCHEDULE_TOPIC.to_owned(),
-                    max_records: capacity,
-                    max_bytes: 8 << 20,
-                    lease: Some(LEASE_DURATION),
-                    wait: Duration::from_secs(60),
-                    in_order: false,
-                };
-                receiving = Some(Box::pin(api.clone().receive_due(request)));
-            }
-            tokio::select! {
-                biased;
-                () = stop.cancelled() => return,
-                Some((outcome, leased)) = writes.next() => {
-                    let key = ordering_key(&leased);
-                    if let (Some(key), DueRecordWriteOutcome::Unavailable(_)) = (&key, &outcome) {
-                        // Otherwise each would keep its place for another timeout.
-                        while let Some(next) = waiting.advance(key) {
-                            let release = RequestedSettlement::Release(retry_backoff(&leased));
-                            settlements.push(api.settle_due(next, DueRecordWriteOutcome::Settle(release)));
-                        }
-                    }
-                    writes.extend(key.and_then(|key| waiting.advance(&key)).map(&write));
-                    settlements.push(api.settle_due(leased, outcome));
-                }
-                Some(parked_for) = settlements.next() => {
-                    if let Some(topic) = parked_for {
-                        parked_topics.insert(topic);
-                        // The topic may have been restored since it was last checked.
-                        images.mark_changed();
-                    }
-                }
-                Ok(()) = images.changed(), if !parked_topics.is_empty() => api.unpark_resolved(&mut parked_topics).await,
-                Some(due) = OptionFuture::from(receiving.as_mut()) => {
-                    receiving = None;
-                    let Some(mut due) = due else { return };
-                    due.sort_by_key(|leased| (due_ms(&leased.record, SCHEDULE_TOPIC), leased.record.offset));
-                    writes.extend(due.into_iter().filter_map(|leased| waiting.admit(ordering_key(&leased), leased)).map(&write));
-                }
-            }
-        }
-    });
-}
-
-fn ordering_key(leased: &LeasedRecord) -> Option<OrderingKey> {
-    Some((text_header(&leased.record, TARGET_TOPIC_HEADER)?, leased.record.key.clone()?))
-}
-
-fn retry_backoff(leased: &LeasedRecord) -> Duration {
-    Duration::from_millis(Backoff::default().delay_ms(leased.attempt, 0))
 }
 
 /// Adds the headers with which a delayed record is stored in the schedule topic.
@@ -579,31 +359,17 @@ pub(crate) fn is_tick(headers: &[(String, Bytes)]) -> bool {
     headers.last().is_some_and(|(name, _)| name == TICK_HEADER)
 }
 
-fn text_header(record: &OwnedRecord, name: &str) -> Option<String> {
+pub(super) fn text_header(record: &OwnedRecord, name: &str) -> Option<String> {
     let found = record.headers.iter().rev().find(|(key, _)| key == name);
     found.map(|(_, value)| String::from_utf8_lossy(value).into_owned())
 }
 
 /// The target topic of a delayed record: the live topic with the recorded id, even if it was renamed, or else
 /// the topic with the recorded name.
-fn target_topic<'a>(image: &'a MetadataImage, stored: &OwnedRecord) -> Option<&'a Arc<Topic>> {
+pub(super) fn target_topic<'a>(image: &'a MetadataImage, stored: &OwnedRecord) -> Option<&'a Arc<Topic>> {
     let id = text_header(stored, TARGET_TOPIC_ID_HEADER).and_then(|id| id.parse().ok());
     let by_id = id.and_then(|id| image.topic_by_id(id)).filter(|topic| topic.deleted_ms.is_none());
     by_id.or_else(|| image.topic(&text_header(stored, TARGET_TOPIC_HEADER)?))
-}
-
-/// The target topic of a delayed record if it is deleted but restorable, and no other topic has its name.
-fn deleted_target(image: &MetadataImage, stored: &OwnedRecord) -> Option<UnwritableTargetTopic> {
-    if target_topic(image, stored).is_some() {
-        return None;
-    }
-    let name = text_header(stored, TARGET_TOPIC_HEADER)?;
-    let deleted = |topic: &&Arc<Topic>| topic.deleted_ms.is_some();
-    let topic = match text_header(stored, TARGET_TOPIC_ID_HEADER).and_then(|id| id.parse().ok()) {
-        Some(id) => image.topic_by_id(id).filter(deleted),
-        None => image.topics.values().filter(deleted).find(|topic| topic.name == name),
-    };
-    topic.map(|topic| (topic.id, name))
 }
 
 /// Extracts the target topic, target partition and original record from a stored delayed record.

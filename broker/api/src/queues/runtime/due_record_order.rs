@@ -1,7 +1,7 @@
-//! Makes each due record wait for the write of the one before it with the same topic and key.
+//! Makes each due record wait for the write in flight with the same topic and key.
 
+use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 
@@ -12,38 +12,29 @@ pub(super) type OrderingKey = (String, Bytes);
 
 /// The records that wait, for each key that has a write in flight.
 #[derive(Default)]
-pub(super) struct DueRecordQueues {
-    by_key: BTreeMap<OrderingKey, VecDeque<LeasedRecord>>,
-    len: usize,
-}
+pub(super) struct DueRecordQueues(BTreeMap<OrderingKey, Vec<LeasedRecord>>);
 
 impl DueRecordQueues {
-    /// The number of records that wait.
-    pub(super) fn len(&self) -> usize {
-        self.len
-    }
-
     /// Returns the record if its write can start.
     pub(super) fn admit(&mut self, key: Option<OrderingKey>, record: LeasedRecord) -> Option<LeasedRecord> {
-        match key.map(|key| self.by_key.entry(key)) {
+        match key.map(|key| self.0.entry(key)) {
             Some(Entry::Occupied(mut waiting)) => {
-                waiting.get_mut().push_back(record);
-                self.len += 1;
+                waiting.get_mut().push(record);
                 return None;
             }
-            Some(Entry::Vacant(entry)) => _ = entry.insert(VecDeque::new()),
+            Some(Entry::Vacant(entry)) => _ = entry.insert(Vec::new()),
             None => {}
         }
         Some(record)
     }
 
-    /// Ends the key's write in flight, and returns the record whose write can start.
-    pub(super) fn advance(&mut self, key: &OrderingKey) -> Option<LeasedRecord> {
-        let next = self.by_key.get_mut(key)?.pop_front();
-        match next {
-            Some(_) => self.len -= 1,
-            None => _ = self.by_key.remove(key),
+    /// Ends the key's write in flight, and returns the records of its next write.
+    pub(super) fn advance(&mut self, key: &OrderingKey) -> Option<Vec<LeasedRecord>> {
+        let next = std::mem::take(self.0.get_mut(key)?);
+        if next.is_empty() {
+            self.0.remove(key);
+            return None;
         }
-        next
+        Some(next)
     }
 }

@@ -17,8 +17,8 @@ use wire::ids::{BrokerId, GroupId, TopicIdPartition};
 
 use crate::queues::runtime::actor::QueueTask;
 use crate::queues::runtime::actor::command::{LocalLeaderPartition, QueueCommand};
-use crate::queues::runtime::delayed_record_delivery;
 use crate::queues::runtime::task_registry::QueueTaskEntry;
+use crate::queues::runtime::{delayed_record_delivery, due_record_writer};
 use crate::queues::webhook_pusher_interface::{BrokerWebhookStats, WebhookPusher};
 use crate::queues::{QueueLayer, dead_letters};
 
@@ -75,7 +75,7 @@ impl QueueLayer {
             }
             api.registry.queue_tasks().clear();
         });
-        delayed_record_delivery::spawn_scheduler(self, tasks);
+        due_record_writer::spawn_scheduler(self, tasks);
     }
 
     /// True if a metadata change may affect the partitions or leaders of any queue. Most topics have no
