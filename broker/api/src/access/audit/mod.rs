@@ -74,8 +74,8 @@ fn cut_names(names: &[impl AsRef<str>]) -> Vec<String> {
     let (mut kept, mut bytes) = (Vec::new(), 0);
     for name in names.iter().map(AsRef::<str>::as_ref) {
         let name = &name[..name.floor_char_boundary(NAME_BYTES_MAX)];
-        // Even an empty name takes two quotes and a comma.
-        bytes += name.len() + 3;
+        // In JSON, a name also takes two quotes, a comma and its escapes.
+        bytes += serde_json::to_string(name).map_or(0, |text| text.len()) + 1;
         if bytes > ALL_NAMES_BYTES_MAX {
             kept.push(format!("and {} more", names.len() - kept.len()));
             break;
@@ -433,5 +433,7 @@ mod tests {
             (kept, &names[kept]),
             (ALL_NAMES_BYTES_MAX / 3, &format!("and {} more", 1_000_000 - kept))
         );
+        let escaped = cut_names(&vec!["\u{1}".repeat(NAME_BYTES_MAX); 1_000]);
+        assert!(json!(escaped).to_string().len() < ALL_NAMES_BYTES_MAX + 100);
     }
 }
