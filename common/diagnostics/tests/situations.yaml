@@ -402,7 +402,7 @@
 # From the third crash on, the job is named although the workers are busy with others.
 - explain: queue q
   expect: poison-record
-  says: ['t/0@4 may be crashing', 'as often as t/1@7']
+  says: ['t/0@4 may be crashing', 'as often as t/1@7', a suspect too]
   facts:
     queues:
       q: { open: 400, leased: 20, suspects: 9, oldest_ms: 90000, top_suspect: { partition: t/0, offset: 4, attempts: 3, tied: [t/1@7] } }

@@ -159,11 +159,15 @@ fn crashing_record(name: &str, queue: &Queue, suspect: &CrashSuspect) -> Cause {
         text += ", and no worker is receiving from the queue";
     }
     let (name, position) = (shell_quote(name), shell_quote(&position));
+    let effect = if has_workers(queue) || !suspect.tied.is_empty() {
+        "a healthy job that ran beside the crashing one is a suspect too, so check the workers' logs"
+            .to_owned()
+    } else {
+        format!("it is delivered again unless you skip it: altair-cli queue cancel {name} {position}")
+    };
     Cause::new(Code::PoisonRecord, text)
         .with_certainty(Certainty::Likely)
-        .effects(vec![format!(
-            "it is delivered again unless you skip it: altair-cli queue cancel {name} {position}"
-        )])
+        .effects(vec![effect])
         .with_next_command(format!("altair-cli message trace {position}"))
 }
 
