@@ -75,7 +75,7 @@ impl ConsumerGroupLayer {
         if requested.patterns.is_empty() || self.authorize_subscription(context, &requested).is_err() {
             return Ok(());
         }
-        // Whoever creates a topic must not end the running consumers, so at a limit, they keep the topics that they have.
+        // The creation of a topic must not end the running consumers, so at a limit, they keep their topics.
         let ignore_limit = |error: ApiError| {
             if self.record_join_error(context, group, &error) { Ok(()) } else { Err(error) }
         };

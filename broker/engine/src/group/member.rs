@@ -98,7 +98,7 @@ pub struct Member {
 
 impl Member {
     /// The member's regular expression, unless it is empty.
-    pub(super) fn effective_regex(&self) -> Option<&TopicRegex> {
+    pub(crate) fn effective_regex(&self) -> Option<&TopicRegex> {
         self.regex.as_deref().filter(|regex| !regex.expression.is_empty())
     }
 

@@ -13,8 +13,8 @@ use serde::{Deserialize, Serialize};
 pub struct TopicRegex {
     /// The expression as the client has sent it, or empty if the client has none.
     pub expression: String,
-    /// The user whose permissions limit the matches.
-    pub principal: String,
+    /// Identifies the permissions that limit the matches: the user, and the roles and the host where they matter.
+    pub permission_scope: String,
 }
 
 /// A change to the topics that match a regular expression. Field order is part of the stored format.

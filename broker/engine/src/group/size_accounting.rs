@@ -51,7 +51,8 @@ impl Member {
     pub(super) fn bytes(&self) -> usize {
         let instance = self.instance.as_ref().map_or(0, String::len);
         let classic = self.classic.as_ref().map_or(0, |classic| MEMBER_BYTES + classic.details.bytes());
-        let regex = self.regex.as_ref().map_or(0, |regex| regex.expression.len() + regex.principal.len());
+        let regex =
+            self.regex.as_ref().map_or(0, |regex| regex.expression.len() + regex.permission_scope.len());
         let client = instance + self.client_id.len() + self.host.len();
         MEMBER_BYTES + classic + client + self.subscription.bytes() + regex
     }

@@ -406,6 +406,16 @@ impl AclIndex {
         })
     }
 
+    /// True if an ACL of one of these principals for this kind of resource applies only to some hosts.
+    #[must_use]
+    pub fn depends_on_host(&self, principal: &str, roles: &[String], kind: ResourceKind) -> bool {
+        let principals = std::iter::once(principal).chain(roles.iter().map(String::as_str)).chain([WILDCARD]);
+        let acl_sets = principals.filter_map(|principal| self.by_principal.get(principal)?.get(&kind));
+        let mut rules =
+            acl_sets.flat_map(|acls| acls.literal.values().chain(acls.prefixes.values())).flatten();
+        rules.any(|(hosts, _)| !matches!(hosts, HostPattern::Any))
+    }
+
     /// True if any deny ACL names this principal.
     #[must_use]
     pub fn has_deny(&self, principal: &str) -> bool {

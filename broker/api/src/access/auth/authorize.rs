@@ -153,6 +153,20 @@ impl AccessLayer {
         self.first_denied(context, permission, &[name]).is_none()
     }
 
+    /// Returns a text that is equal for callers with the same permissions on topics.
+    pub(crate) fn topic_permission_scope(&self, context: &RequestContext) -> String {
+        let (security, name) = (self.security(), context.principal.name());
+        let roles = effective_roles(&security, context);
+        let host =
+            context.host.filter(|_| security.acl_index.depends_on_host(name, &roles, ResourceKind::Topic));
+        // The stored roles are the same for all logins of the user.
+        let login_roles = match &context.principal {
+            Principal::User(login) => login.roles.as_slice(),
+            _ => &[],
+        };
+        serde_json::json!([name, login_roles, host]).to_string()
+    }
+
     /// True if the caller has the describe permission on the resource, and so may know that it exists.
     pub(crate) fn may_describe(&self, context: &RequestContext, kind: ResourceKind, name: &str) -> bool {
         self.first_denied(context, (AclOperation::Describe, kind), &[name]).is_none()

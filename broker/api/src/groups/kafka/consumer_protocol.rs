@@ -139,21 +139,28 @@ impl ConsumerGroupLayer {
         let metadata = &self.access.deps().metadata;
         let image = metadata.image();
         let existing = image.consumer_groups.member(group, member).map(|(_, member)| member);
+        let term = || metadata.status().map_or(0, |status| status.term);
         let previous = match existing {
-            Some(existing) => self.unstored_requests.previous_request((group, member), existing, request)?,
+            Some(existing) if let Some(stored) = RequestedTopics::stored_in(existing) => Some(stored),
+            Some(existing) => {
+                self.unstored_requests.previous_request(term(), (group, member), existing, request)?
+            }
             None if request.epoch > 0 => return Err(GroupError::UnknownMember { member }.into()),
             None => None,
         };
         let requested = previous.clone().unwrap_or_default().updated_by(request);
-        let is_unchanged = request.epoch > 0 && previous.is_none_or(|previous| previous == requested);
+        let mut is_stored = request.epoch > 0 && previous.is_none_or(|previous| previous == requested);
         for command in self.join_commands(context, &image, (group, member), request, &requested)? {
             let regex = match &command {
                 GroupCommand::JoinWithRegex { change, .. } => Some(change.regex.clone()),
                 _ => None,
             };
-            let Err(error) = self.change_group(group, command, context.deadline).await else { continue };
-            if self.record_join_error(context, group, &error) && is_unchanged {
-                // Whoever creates a topic must not end the running consumers, so they keep the topics that they have.
+            let Err(error) = self.change_group(group, command, context.deadline).await else {
+                is_stored = true;
+                continue;
+            };
+            if self.record_if_group_limit(context, group, &error) && is_stored {
+                // The creation of a topic must not end the consumers, so they keep the topics that fit.
                 regex.iter().for_each(|regex| self.regex_evaluations.record(&metadata.image(), group, regex));
                 break;
             }
@@ -167,7 +174,7 @@ impl ConsumerGroupLayer {
             });
         }
         if image.feature_level < feature_level::REGEX_SUBSCRIPTIONS {
-            self.unstored_requests.remember(&metadata.image(), (group.clone(), member), requested);
+            self.unstored_requests.remember(term(), &metadata.image(), (group.clone(), member), requested);
         }
         Ok(())
     }
@@ -185,8 +192,12 @@ impl ConsumerGroupLayer {
         let (mut subscription, expression) = (requested.names.clone(), requested.expression.clone());
         let (mut regex, mut changes) = (None, Vec::new());
         if image.feature_level >= feature_level::REGEX_SUBSCRIPTIONS {
-            let principal = if expression.is_empty() { "" } else { context.principal.name() }.to_owned();
-            let regex = regex.insert(TopicRegex { expression, principal });
+            let permission_scope = if expression.is_empty() {
+                String::new()
+            } else {
+                self.access.topic_permission_scope(context)
+            };
+            let regex = regex.insert(TopicRegex { expression, permission_scope });
             changes = self.regex_evaluations.match_changes(&self.access, context, image, group, regex)?;
         } else if !expression.is_empty() {
             Arc::make_mut(&mut subscription).topics.extend(matching_topics(

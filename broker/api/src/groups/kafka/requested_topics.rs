@@ -24,6 +24,14 @@ pub(super) struct RequestedTopics {
 }
 
 impl RequestedTopics {
+    /// Returns what the group stores about a member's request, if the member joined at feature level 17.
+    pub(super) fn stored_in(member: &Member) -> Option<Self> {
+        Some(Self {
+            names: member.subscription.clone(),
+            expression: member.regex.as_ref()?.expression.clone(),
+        })
+    }
+
     /// Applies the fields that a heartbeat has.
     pub(super) fn updated_by(self, request: &ConsumerHeartbeatRequest) -> Self {
         let to_subscription = |names: &Vec<String>| {
@@ -36,32 +44,43 @@ impl RequestedTopics {
     }
 }
 
-/// The requests of the members that joined below feature level 17. `None` stands for a member that has been asked.
+/// How often a member is asked for its subscription. A response can be lost, but a client may also never answer.
+const MAX_QUESTIONS: u32 = 3;
+
+/// The requests of the members that joined below feature level 17, each with the term of the metadata group in which it
+/// was learned. In another term, another coordinator may have received a change.
 #[derive(Debug, Default)]
-pub(crate) struct UnstoredRequests(Mutex<BTreeMap<(GroupId, MemberId), Option<RequestedTopics>>>);
+pub(crate) struct UnstoredRequests(Mutex<BTreeMap<(GroupId, MemberId), (u64, UnstoredRequest)>>);
+
+#[derive(Debug, Clone)]
+enum UnstoredRequest {
+    /// The member has been asked this many times.
+    Asked(u32),
+    Known(RequestedTopics),
+}
 
 impl UnstoredRequests {
     /// Returns what a member had requested before this heartbeat, or `None` if the heartbeat has to say.
     ///
     /// # Errors
-    /// `NotCoordinator`, once, after which Kafka clients repeat their subscription and keep their partitions.
+    /// `NotCoordinator`, after which Kafka clients repeat their subscription and keep their partitions.
     pub(super) fn previous_request(
         &self,
+        term: u64,
         (group, id): (&GroupId, MemberId),
         member: &Member,
         request: &ConsumerHeartbeatRequest,
     ) -> Result<Option<RequestedTopics>, ApiError> {
-        let with_names = |expression| RequestedTopics { names: member.subscription.clone(), expression };
-        if let Some(regex) = &member.regex {
-            return Ok(Some(with_names(regex.expression.clone())));
-        }
         let (mut requests, key) = (locked(&self.0), (group.clone(), id));
-        match requests.get(&key) {
-            Some(Some(known)) => Ok(Some(known.clone())),
-            _ if request.topics.is_some() || request.regex.is_some() => Ok(None),
-            Some(None) => Ok(Some(with_names(String::new()))),
-            None => {
-                requests.insert(key, None);
+        let current = requests.get(&key).filter(|(learned, _)| *learned == term);
+        match current.map_or(UnstoredRequest::Asked(0), |(_, request)| request.clone()) {
+            UnstoredRequest::Known(known) => Ok(Some(known)),
+            UnstoredRequest::Asked(_) if request.topics.is_some() || request.regex.is_some() => Ok(None),
+            UnstoredRequest::Asked(MAX_QUESTIONS) => {
+                Ok(Some(RequestedTopics { names: member.subscription.clone(), expression: String::new() }))
+            }
+            UnstoredRequest::Asked(count) => {
+                requests.insert(key, (term, UnstoredRequest::Asked(count + 1)));
                 Err(ApiError::new(
                     ErrorCode::NotCoordinator,
                     "the coordinator needs the member's subscription",
@@ -73,12 +92,13 @@ impl UnstoredRequests {
     /// Remembers the request of a member whose group cannot store it, and forgets those that are no longer needed.
     pub(super) fn remember(
         &self,
+        term: u64,
         image: &MetadataImage,
         key: (GroupId, MemberId),
         requested: RequestedTopics,
     ) {
         let mut requests = locked(&self.0);
-        if requests.insert(key, Some(requested)).is_none() {
+        if requests.insert(key, (term, UnstoredRequest::Known(requested))).is_none() {
             requests.retain(|(group, id), _| image.consumer_groups.member(group, *id).is_some());
         }
     }

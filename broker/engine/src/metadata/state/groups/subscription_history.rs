@@ -20,14 +20,14 @@ use crate::metadata::state::MetadataState;
 /// Further topics and patterns count as subscribed since the group's creation, which skips no records.
 const MAX_TOPICS: usize = 1_000;
 const MAX_PATTERNS: usize = 16;
-/// A Kafka consumer's regular expression reaches the group as a list of names, which grows when the consumer discovers
-/// a topic. By default, that takes up to half of this time.
+/// A regular expression that a Kafka consumer evaluates reaches the group as a list of names, which grows when the
+/// consumer discovers a topic. By default, that takes up to half of this time.
 const TOPIC_DISCOVERY_MS: i64 = 10 * 60 * 1000;
 
 /// The first Raft group ID that was unallocated when each subscription began. The layout is part of the storage format.
 #[derive(Default, Serialize, Deserialize)]
 struct SubscriptionHistory {
-    /// By the CRC-32C of the name. A collision only makes a subscription older.
+    /// By the CRC-32C of the name, or of `^` and a regular expression. A collision only makes a subscription older.
     topics: BTreeMap<u32, RaftGroupId>,
     patterns: BTreeMap<TopicPattern, RaftGroupId>,
 }
@@ -129,9 +129,17 @@ impl MetadataState {
         members.ids.sort_by_key(|member| !members.running.contains(member));
         for member in members.ids {
             let subscription = member_subscription(entry, member).unwrap_or_default();
-            let joined = entry.group.members.get(&member).into_iter();
-            let matches = joined.flat_map(|joined| entry.group.members.matching_names(joined));
-            for name in subscription.topics.iter().chain(matches) {
+            let mut starts = Vec::from_iter(subscription.topics.iter().map(|name| (name, now)));
+            if let Some(joined) = entry.group.members.get(&member)
+                && let Some(regex) = joined.effective_regex()
+                && history.topics.len() < MAX_TOPICS
+            {
+                let key = crc32c::crc32c(format!("^{}", regex.expression).as_bytes());
+                let start = *history.topics.entry(key).or_insert(now);
+                // The matches come first, because they can be older than a name.
+                starts.splice(..0, entry.group.members.matching_names(joined).map(|name| (name, start)));
+            }
+            for (name, start) in starts {
                 // An operator or a mirror can set a group's offsets before it has members.
                 let was_subscribed = image.topic(name).is_some_and(|topic| {
                     entry.offsets.contains_key(&topic.id)
@@ -139,7 +147,7 @@ impl MetadataState {
                             && members.time_ms.saturating_sub(topic.created_ms) < TOPIC_DISCOVERY_MS
                 });
                 if history.topics.len() < MAX_TOPICS {
-                    let start = if was_subscribed { RaftGroupId(0) } else { now };
+                    let start = if was_subscribed { RaftGroupId(0) } else { start };
                     history.topics.entry(crc32c::crc32c(name.as_bytes())).or_insert(start);
                 }
             }

@@ -370,7 +370,7 @@ fn member_protocol_survives_a_snapshot() {
 fn matches_of_a_regular_expression_are_shared_and_survive_a_snapshot() {
     let id = GroupId("g".into());
     let join_with = |n, added: &[&str]| {
-        let regex = crate::group::TopicRegex { expression: "logs.*".into(), principal: "ann".into() };
+        let regex = crate::group::TopicRegex { expression: "logs.*".into(), permission_scope: "ann".into() };
         let added = added.iter().map(|name| (*name).to_owned()).collect();
         let change = crate::group::RegexMatchChange { regex, added, removed: Vec::new() };
         let command = GroupCommand::JoinWithRegex { join: join(n), is_kafka_reader: true, change };
