@@ -23,7 +23,7 @@ const COMMANDS: &[(&str, &str, &str, &[ErrorCode])] = &[
     ("job", "cancel", IF_EXISTS, &[ErrorCode::UnknownJob]),
     ("mirror", "create", IF_NOT_EXISTS, &[ErrorCode::MirrorConflict]),
     ("mirror", "delete", IF_EXISTS, &[ErrorCode::UnknownMirror]),
-    ("queue", "cancel", IF_EXISTS, &[ErrorCode::OffsetOutOfRange]),
+    ("queue", "cancel", IF_EXISTS, &[ErrorCode::OffsetOutOfRange, ErrorCode::UnknownSchedule]),
     ("queue", "create", IF_NOT_EXISTS, &[ErrorCode::Conflict, ErrorCode::GroupModeDiffers]),
     ("queue", "delete", IF_EXISTS, &[ErrorCode::UnknownGroup]),
     ("quota", "delete", IF_EXISTS, &[ErrorCode::UnknownUser]),

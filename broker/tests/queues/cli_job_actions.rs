@@ -77,6 +77,7 @@ async fn cli_and_sdk_cancel_only_waiting_jobs() {
     {
         assert_eq!(client.queues().cancel_waiting_job("q", job).await.unwrap(), expected, "{job}");
     }
+    run_ok(&broker, &format!("queue cancel q {} --waiting-only --if-exists", ids[0])).await;
     assert!(run_ok(&broker, "queue cancel q t/0@0").await.contains("may still complete"));
     broker.stop().await;
 }

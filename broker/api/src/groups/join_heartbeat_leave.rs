@@ -147,7 +147,7 @@ impl ConsumerGroupLayer {
                 None => self.new_member_id(),
                 Some(text) => validate::parse_member_id(text)?,
             };
-            let record_error = |error: &ApiError| _ = self.record_join_error(&context, &group, error);
+            let record_error = |error: &ApiError| _ = self.record_if_group_limit(&context, &group, error);
             let join = JoinCommand {
                 member,
                 instance: validate::validate_optional_name("instance_id", request.instance)?,

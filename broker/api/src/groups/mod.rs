@@ -104,7 +104,7 @@ impl ConsumerGroupLayer {
     }
 
     /// Reports a join that a limit has rejected to `explain`. Returns true if the error is of that kind.
-    pub(crate) fn record_join_error(
+    pub(crate) fn record_if_group_limit(
         &self,
         context: &RequestContext,
         group: &GroupId,

@@ -77,7 +77,7 @@ impl ConsumerGroupLayer {
         }
         // The creation of a topic must not end the running consumers, so at a limit, they keep their topics.
         let ignore_limit = |error: ApiError| {
-            if self.record_join_error(context, group, &error) { Ok(()) } else { Err(error) }
+            if self.record_if_group_limit(context, group, &error) { Ok(()) } else { Err(error) }
         };
         let subscription = match self.resolve_subscription(context, requested) {
             Ok(subscription) => subscription,

@@ -30,7 +30,7 @@ pub struct CancelJobsRequest {
     pub queue: String,
     /// Record positions, such as `jobs/5@8`, or the schedule IDs of delayed records, such as `3@17`.
     pub positions: Vec<String>,
-    /// True leaves the jobs alone that a worker has or has had.
+    /// If true, cancels only jobs that were never delivered.
     pub waiting_only: bool,
 }
 

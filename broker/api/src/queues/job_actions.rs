@@ -50,7 +50,7 @@ struct PartitionJobsRequest {
     action: i32,
     /// False for an older broker, which knows only one outcome of a cancellation.
     #[prost(bool, tag = "6")]
-    accepts_previous_states: bool,
+    supports_previous_state: bool,
 }
 
 #[derive(Clone, prost::Message)]
@@ -97,7 +97,7 @@ impl QueueLayer {
                 };
                 let results =
                     positions.iter().map(|position| (format_position(position), results[position].clone()));
-                Ok(reported(JobActionResponse { results: results.collect(), warnings }, &reporter))
+                Ok(report_changed_jobs(JobActionResponse { results: results.collect(), warnings }, &reporter))
             },
         )
     }
@@ -115,41 +115,52 @@ impl QueueLayer {
         let (deadline, context) = (context.deadline, context.clone());
         let admitted = self.access.admit(&context, Operation::CancelJobs, &[&request.queue]);
         let reporter = ChangeReporter::default();
-        self.access.run_admitted(self.audit_jobs(admitted, &request.queue, &request.positions, &reporter), async move {
-            let jobs = parse_jobs(&request.positions, parse_job_reference)?;
-            let queue = self.find_user_queue(&request.queue, deadline).await?;
-            let (mut positions, mut ids) = (Vec::new(), BTreeSet::new());
-            for job in &jobs {
-                match job {
-                    JobReference::Position(position) => positions.push(position.clone()),
-                    JobReference::ScheduleId(id) => _ = ids.insert(*id),
+        self.access.run_admitted(
+            self.audit_jobs(admitted, &request.queue, &request.positions, &reporter),
+            async move {
+                let jobs = parse_jobs(&request.positions, parse_job_reference)?;
+                let queue = self.find_user_queue(&request.queue, deadline).await?;
+                let (mut positions, mut ids) = (Vec::new(), BTreeSet::new());
+                for job in &jobs {
+                    match job {
+                        JobReference::Position(position) => positions.push(position.clone()),
+                        JobReference::ScheduleId(id) => _ = ids.insert(*id),
+                    }
                 }
-            }
-            if request.waiting_only || !ids.is_empty() {
-                let unsupported = "jobs cannot be cancelled only if they wait, or by their schedule ID, until the cluster upgrade is finalized";
-                self.access.require_feature_level(feature_level::SELECTIVE_CANCELLATION, unsupported, deadline).await?;
-            }
-            let delayed = self.cancel_or_find_delayed(&context, &queue, ids.into_iter().collect()).await;
-            for state in delayed.values() {
-                if let Ok(DelayedJobState::Due(position)) = state {
-                    positions.push(position.clone());
+                if request.waiting_only || !ids.is_empty() {
+                    let unsupported =
+                        "waiting_only and schedule IDs cannot be used until the cluster upgrade is finalized";
+                    self.access
+                        .require_feature_level(feature_level::SELECTIVE_CANCELLATION, unsupported, deadline)
+                        .await?;
                 }
-            }
-            let action = if request.waiting_only { JobAction::CancelWaiting } else { JobAction::Cancel };
-            let changed = self.change_jobs(&queue, &positions, action, deadline).await?;
-            let results = jobs.iter().map(|job| match job {
-                JobReference::Position(position) => (format_position(position), changed[position].clone()),
-                JobReference::ScheduleId(id @ (partition, offset)) => {
-                    let result = match &delayed[id] {
-                        Ok(DelayedJobState::Cancelled) => Ok(JobOutcome::CancelledDelayed),
-                        Ok(DelayedJobState::Due(position)) => changed[position].clone(),
-                        Err(error) => Err(error.clone()),
-                    };
-                    (format!("{partition}@{offset}"), result)
+                let delayed = self.cancel_or_find_delayed(&context, &queue, ids.into_iter().collect()).await;
+                for state in delayed.values() {
+                    if let Ok(DelayedJobState::Due(position)) = state {
+                        positions.push(position.clone());
+                    }
                 }
-            });
-            Ok(reported(JobActionResponse { results: results.collect(), warnings: Vec::new() }, &reporter))
-        })
+                let action = if request.waiting_only { JobAction::CancelWaiting } else { JobAction::Cancel };
+                let changed = self.change_jobs(&queue, &positions, action, deadline).await?;
+                let results = jobs.iter().map(|job| match job {
+                    JobReference::Position(position) => {
+                        (format_position(position), changed[position].clone())
+                    }
+                    JobReference::ScheduleId(id @ (partition, offset)) => {
+                        let result = match &delayed[id] {
+                            Ok(DelayedJobState::Cancelled) => Ok(JobOutcome::CancelledDelayed),
+                            Ok(DelayedJobState::Due(position)) => changed[position].clone(),
+                            Err(error) => Err(error.clone()),
+                        };
+                        (format!("{partition}@{offset}"), result)
+                    }
+                });
+                Ok(report_changed_jobs(
+                    JobActionResponse { results: results.collect(), warnings: Vec::new() },
+                    &reporter,
+                ))
+            },
+        )
     }
 
     /// Until the request has its results, its entry names all requested jobs.
@@ -185,7 +196,7 @@ impl QueueLayer {
                 partition,
                 offsets,
                 action: action.into(),
-                accepts_previous_states: true,
+                supports_previous_state: true,
             };
             let response = repeat_during_leader_change(deadline, || {
                 self.change_jobs_at_leader(queue, &request, deadline)
@@ -282,7 +293,7 @@ impl QueueLayer {
         }
         let outcomes = results.into_values().map(|outcome| match outcome {
             JobOutcome::Completing => JobOutcome::Running,
-            _ if outcome.previous_state().is_some() && !request.accepts_previous_states => {
+            _ if outcome.previous_state().is_some() && !request.supports_previous_state => {
                 JobOutcome::Cancelled
             }
             _ => outcome,
@@ -293,7 +304,7 @@ impl QueueLayer {
 
 /// Reports the jobs that have or may have changed for the audit entry. A request that has changed none gets the outcome
 /// of its first error.
-fn reported(response: JobActionResponse, reporter: &ChangeReporter) -> JobActionResponse {
+fn report_changed_jobs(response: JobActionResponse, reporter: &ChangeReporter) -> JobActionResponse {
     let (mut changed, mut unknown, mut failure) = (Vec::new(), None, None);
     for (job, result) in &response.results {
         match result {

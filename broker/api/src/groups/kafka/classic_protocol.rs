@@ -78,8 +78,9 @@ impl ConsumerGroupLayer {
                         // application.
                         Err(error) if error.code == ErrorCode::RebalanceInProgress => {}
                         result => {
-                            break result
-                                .inspect_err(|error| _ = self.record_join_error(&caller, &group, error))?;
+                            break result.inspect_err(|error| {
+                                _ = self.record_if_group_limit(&caller, &group, error)
+                            })?;
                         }
                     }
                 };
