@@ -2,14 +2,18 @@
 
 use std::collections::BTreeSet;
 
-use api::{AclOperation, AclRule, ConsumerHeartbeatRequest, RequestContext, ResourceKind, TopicPartitions};
+use api::{
+    AclOperation, AclRule, ConsumerHeartbeatRequest, FetchOffsetsRequest, RequestContext, ResourceKind,
+    TopicPartitions,
+};
 use broker::config::StorageMode;
 use futures::future::join_all;
 use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
-use wire::ids::{GroupId, PartitionIndex, TopicIdPartition};
+use wire::ids::{GroupId, PartitionIndex, TopicIdPartition, TopicPartition};
 
+use crate::log_gaps::cli;
 use crate::security::{self, allow_acl, broker_context, cert_principal, context_for};
 use crate::support::{TEST_TIMEOUT, TestBroker, config, poll_until, rest, start, start_on, start_with};
 
@@ -83,7 +87,7 @@ async fn names_and_a_regular_expression_change_independently() {
     for (names, regex, expected) in [
         (Some(&["orders"][..]), Some("logs[.].*"), &["logs.a", "orders"][..]),
         (Some(&["refunds", "logs.a"]), None, &["logs.a", "refunds"]),
-        (None, Some("audit.*"), &["audit.a", "logs.a", "refunds"]),
+        (None, Some(r"audit[.]\w{1,30}"), &["audit.a", "logs.a", "refunds"]),
         (Some(&["orders"]), None, &["audit.a", "orders"]),
         (None, Some(""), &["orders"]),
     ] {
@@ -215,4 +219,38 @@ async fn members_of_one_user_match_only_the_topics_that_their_hosts_may_read() {
     }
     assert_eq!(members.map(|member| member.epoch), epochs, "the group is stable");
     broker.stop().await;
+}
+
+/// librdkafka gives up on all partitions if the whole request keeps failing.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn new_partition_without_a_leader_delays_only_its_own_offset() {
+    let mut brokers = rest::cluster_with(3, |config| config.groups.session_timeout_ms = 900_000).await;
+    let mut member = KafkaMember::new("g");
+    let mut attempts = (0..3).cycle();
+    let coordinator = loop {
+        let index = attempts.next().unwrap();
+        if member.send(&brokers[index], None, Some("logs[.].*")).await.is_ok() {
+            break brokers.remove(index);
+        }
+    };
+    cli(&coordinator, "topic create logs.a -p 9 --rf 1").await;
+    assert_eq!(member.topics(&coordinator).await, ["logs.a"]);
+    brokers.pop().unwrap().stop().await;
+
+    let partition = |index| TopicPartition { topic: "logs.a".into(), partition: PartitionIndex(index) };
+    let request = FetchOffsetsRequest {
+        group: "g".into(),
+        partitions: (0..9).map(partition).collect(),
+        for_kafka_client: true,
+        require_stable: true,
+        ..Default::default()
+    };
+    let fetch = async || {
+        let offsets = coordinator.node.api().groups.fetch_offsets(&member.context(), request.clone()).await;
+        let results = offsets.unwrap().into_iter().map(|offset| offset.result);
+        BTreeSet::from_iter(
+            results.map(|result| result.map(|start| start.is_some()).map_err(|error| error.code.code())),
+        )
+    };
+    poll_until(fetch, |results| *results == [Ok(true), Err(ErrorCode::OffsetUndecided.code())].into()).await;
 }

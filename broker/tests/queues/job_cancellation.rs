@@ -82,6 +82,21 @@ async fn new_leader_calls_no_job_waiting_while_an_unknown_lease_can_exist() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn unknown_leases_can_be_as_long_as_the_workers_request() {
+    let (mut brokers, leader, address) = start_queue("queue").await;
+    produce(address, "t", &["first", "second"]).await;
+    patch(address, "queues/q", json!({"lease": "1s"})).await;
+    StoppedBroker::stop(&mut brokers, leader).await.restart(&mut brokers).await;
+    wait_for(address, "queues/q/jobs", |page| page["unavailable_partitions"] == json!([])).await;
+    post(address, "queues/q/receive", json!({"max": 1, "wait": "5s", "lease": "1h"})).await;
+    // The job of another queue returns when a lease of that length has passed.
+    post(address, "queues", json!({"name": "timer", "topics": ["t"], "lease": "1s"})).await;
+    receive(address, "timer", 4).await;
+    assert_eq!(cancel(address, &["t/0@1"], true).await, ["not_ready"]);
+    join_all(brokers.into_iter().map(TestBroker::stop)).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn schedule_id_cancels_a_job_before_and_after_it_is_due() {
     let (brokers, _, address) = start_queue("queue").await;
     post(address, "topics", json!({"name": "other", "partitions": 1})).await;

@@ -348,6 +348,19 @@ async fn retry_settles_only_the_dead_letter_of_its_job() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn retry_settles_the_dead_letter_of_an_earlier_retry() {
+    let (broker, address) = start_with_topics(&["t", "dead"]).await;
+    create_queue(address, "q", "t").await;
+    produce(address, "t", &["paid"]).await;
+    for _ in 0..2 {
+        reject_next(address, "q").await;
+        assert_eq!(act(address, "q", "retry", &["t/0@0"]).await, ["redelivered"]);
+        assert_eq!(pending_letters(address, "origin").await, [""; 0]);
+    }
+    broker.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn resend_settles_the_dead_letter_of_an_earlier_resend() {
     let (broker, address) = start_with_topics(&["t", "dead"]).await;
     let _endpoint = subscribe(address, "failing", "500 Error").await;
