@@ -78,7 +78,8 @@ pub struct FetchOffsetsRequest {
     /// group subscribed and has no committed offset is reported with its log start offset, and negative
     /// commits are returned in two's complement. An offset in a gap is reported as the end of the gap.
     pub for_kafka_client: bool,
-    /// If true, an offset that an open transaction may still change is reported as `OffsetUndecided`.
+    /// If true, an offset that an open transaction may still change is reported as `OffsetUndecided`, and so is the
+    /// start of a new partition without a leader.
     pub require_stable: bool,
 }
 
@@ -106,7 +107,10 @@ impl CommittedOffset {
     fn set_to_log_start(&mut self, range: Result<PartitionOffsetRange, ApiError>) -> Result<(), ApiError> {
         let offset = match range {
             Ok(range) => range.log_start,
-            Err(error) if error.retriable() => return Err(error),
+            Err(error) if error.retriable() => {
+                self.result = Err(ApiError { code: ErrorCode::OffsetUndecided, ..error.clone() });
+                return Err(error);
+            }
             Err(_) => return Ok(()),
         };
         self.result = Ok(Some(bare_offset(offset)));
@@ -395,15 +399,20 @@ impl ConsumerGroupLayer {
             });
             let mut offsets: Vec<CommittedOffset> = offsets.map(to_response).collect();
             if request.for_kafka_client && entry.member_count() > 0 {
-                self.fill_new_partition_offsets(&image, &group, &entry, &mut offsets, deadline).await?;
+                let filled =
+                    self.fill_new_partition_offsets(&image, &group, &entry, &mut offsets, deadline).await;
+                // Only these clients ask again for single partitions. They also do so without a limit.
+                if !request.require_stable {
+                    filled?;
+                }
             }
             Ok(offsets)
         })
     }
 
     /// Fills in the log start offset for partitions that were created after the group subscribed.
-    /// Fails if no leader reports that offset: with no offset the member would start at the end,
-    /// and a guessed one could be out of range and reset it to the end.
+    /// If no leader reports that offset, marks it as undecided, and fails after filling in the others. With no offset the
+    /// member would start at the end, and a guessed one could be out of range and reset it to the end.
     async fn fill_new_partition_offsets(
         &self,
         image: &MetadataImage,
@@ -435,7 +444,10 @@ impl ConsumerGroupLayer {
         let ranges = self
             .offset_ranges(image, &queries, false, deadline.min(Instant::now() + OFFSET_RANGE_TIMEOUT))
             .await;
-        unset.iter_mut().zip(ranges).try_for_each(|(offset, range)| offset.set_to_log_start(range))
+        let results = Vec::from_iter(
+            unset.iter_mut().zip(ranges).map(|(offset, range)| offset.set_to_log_start(range)),
+        );
+        results.into_iter().collect()
     }
 
     /// Deletes the committed offsets of partitions that no member owns. Returns one result per partition, in order.
