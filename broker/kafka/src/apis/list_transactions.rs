@@ -62,7 +62,7 @@ fn list(call: &KafkaRequestContext, request: &Request) -> Response {
         (request.state_filters.is_empty() || request.state_filters.iter().any(|filter| filter == state))
             && (request.producer_id_filters.is_empty() || request.producer_id_filters.contains(&id))
             && open_ms >= request.duration_filter
-            && regex.as_ref().is_none_or(|regex| regex.is_match(&transaction.id))
+            && regex.as_ref().is_none_or(|regex| regex.is_match(transaction.id.as_bytes()))
     };
     let to_listing = |transaction: TransactionDescription| TransactionListing {
         producer_id: i64::try_from(transaction.state.producer.id.0).unwrap_or(i64::MAX),

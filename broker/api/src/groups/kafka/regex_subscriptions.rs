@@ -8,7 +8,7 @@ use disk::locked;
 use engine::group::{RegexMatchChange, TopicRegex};
 use engine::metadata::image::MetadataImage;
 use engine::security::ResourceKind;
-use regex::{Regex, RegexBuilder};
+use regex::bytes::{Regex, RegexBuilder};
 use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
@@ -117,7 +117,8 @@ pub(super) fn matching_topics(
     expression: &str,
 ) -> Result<BTreeSet<String>, ApiError> {
     let regex = compile_kafka_regex(expression)?;
-    let matching = image.names.keys().filter(|name| regex.is_match(name) && !image.is_detached(name));
+    let matching =
+        image.names.keys().filter(|name| regex.is_match(name.as_bytes()) && !image.is_detached(name));
     Ok(matching.filter(|name| access.may_describe(context, ResourceKind::Topic, name)).cloned().collect())
 }
 
@@ -130,7 +131,12 @@ pub fn compile_kafka_regex(pattern: &str) -> Result<Regex, ApiError> {
         let message = format!("a regular expression can have at most {MAX_PATTERN_BYTES} bytes");
         return Err(ApiError::new(ErrorCode::InvalidTopicPattern, message));
     }
-    let build = |text: &str| RegexBuilder::new(text).size_limit(MAX_REGEX_BYTES).build();
+    let build = |text: &str| {
+        let with_unicode =
+            |is_enabled| RegexBuilder::new(text).unicode(is_enabled).size_limit(MAX_REGEX_BYTES).build();
+        // A few Unicode classes such as `\w` reach the size limit. In Kafka, they have only ASCII characters.
+        with_unicode(true).or_else(|error| with_unicode(false).map_err(|_| error))
+    };
     // Anchoring would make an unbalanced pattern such as `a)|(b` valid.
     build(pattern).and_then(|_| build(&anchor_pattern(pattern))).map_err(|error| {
         let message = "invalid regular expression";
@@ -150,7 +156,7 @@ mod tests {
     #[test]
     fn regex_must_match_whole_name_and_fit_size_limit() {
         let regex = compile_kafka_regex("a|b.*").unwrap();
-        let matches = ["a", "bc", "ab", "cb"].map(|name| regex.is_match(name));
+        let matches = ["a", "bc", "ab", "cb"].map(|name| regex.is_match(name.as_bytes()));
         assert_eq!(matches, [true, true, false, false]);
         let overlong = format!("[{}]", "a".repeat(MAX_PATTERN_BYTES));
         for invalid in ["(", "a)|(b", "a{1000}{1000}{1000}", overlong.as_str()] {
