@@ -30,6 +30,7 @@ impl QueueTask {
         match command {
             QueueCommand::Receive(waiter) => {
                 self.last_request = Instant::now();
+                self.longest_lease_ms = self.longest_lease_ms.max(waiter.lease_ms.unwrap_or(0));
                 self.waiters.push_back(waiter);
                 if self.waiters.len() > self.prune_threshold {
                     self.waiters.retain(|waiter| !waiter.reply.is_closed());

@@ -16,7 +16,7 @@ impl QueueTask {
         JobChange { partition, offsets, action, epoch_start, outcomes, written }: JobChange,
     ) {
         let (queue, now_ms) = (self.queue.id, self.update_time());
-        let lease = Duration::from_millis(self.queue.settings.lease_ms.into());
+        let lease = Duration::from_millis(self.queue.settings.lease_ms.max(self.longest_lease_ms).into());
         let partition = self.partitions.get_mut(&partition).filter(|partition| {
             partition.replica.has_ack_state(queue) && partition.outbox.overrides.is_empty()
         });

@@ -76,6 +76,8 @@ pub(crate) struct QueueTask {
     writing: BTreeSet<TopicIdPartition>,
     /// Index of the partition that is served first. It rotates so that no partition is starved.
     rotation: usize,
+    /// The longest lease that a receive request has asked for.
+    longest_lease_ms: u32,
     waiters: VecDeque<PendingReceive>,
     /// When `waiters` grows beyond this length, disconnected workers are removed from it.
     prune_threshold: usize,
@@ -119,6 +121,7 @@ impl QueueTask {
             generations: Arc::default(),
             writing: BTreeSet::new(),
             rotation: 0,
+            longest_lease_ms: 0,
             waiters: VecDeque::new(),
             prune_threshold: 64,
             ready_watchers: VecDeque::new(),
