@@ -16,7 +16,7 @@ pub(super) const QUEUE_HEADER: &str = "altair-redelivery-queue";
 /// The position and the timestamp of the original record.
 pub(super) const ORIGIN_HEADER: &str = "altair-redelivery-origin";
 pub(super) const TIMESTAMP_HEADER: &str = "altair-redelivery-timestamp";
-/// In a webhook's dead letter, the [`RecordIdentity`] as a position, a space and a timestamp.
+/// In the dead letter of a webhook or of a copy, the [`RecordIdentity`] as a position, a space and a timestamp.
 pub(super) const DEAD_LETTER_IDENTITY_HEADER: &str = "altair-dlq-identity";
 
 /// Ignores case, as [`header_text`] does.
@@ -24,6 +24,11 @@ pub(super) fn is_redelivery_header(name: &str) -> bool {
     [QUEUE_HEADER, ORIGIN_HEADER, TIMESTAMP_HEADER, DEAD_LETTER_IDENTITY_HEADER]
         .iter()
         .any(|header| header.eq_ignore_ascii_case(name))
+}
+
+/// True if a record from [`decode_for_queue`] is a redelivered copy.
+pub(super) fn is_copy(record: &OwnedRecord) -> bool {
+    header_text(&record.headers, ORIGIN_HEADER).is_some()
 }
 
 /// Decodes a batch without the redelivery headers that a producer has set.

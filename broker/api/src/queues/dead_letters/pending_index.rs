@@ -45,7 +45,7 @@ impl QueueLayer {
             let (letters, next) =
                 self.pending_letters(&query, (&[], from, MAX_LIMIT), Some(deadline), deadline).await?;
             for letter in letters {
-                // The dead letter of a webhook's copy also belongs to the original.
+                // The dead letter of a copy also belongs to the original.
                 let original = letter.identity.as_ref().map(RecordIdentity::position);
                 let jobs: BTreeSet<String> = original.into_iter().chain([letter.origin]).collect();
                 for job in jobs.into_iter().filter(|job| positions.contains(job)) {

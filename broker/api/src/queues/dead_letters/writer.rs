@@ -20,7 +20,7 @@ use super::letter::{
 };
 use crate::UnencodedRecord;
 use crate::queues::QueueLayer;
-use crate::queues::redelivery_headers::{DEAD_LETTER_IDENTITY_HEADER, RecordIdentity};
+use crate::queues::redelivery_headers::{DEAD_LETTER_IDENTITY_HEADER, RecordIdentity, is_copy};
 use crate::queues::rejected_parts;
 use crate::queues::runtime::actor::log_reads::read_offsets;
 use crate::records::idempotency::IdempotencyKey;
@@ -104,8 +104,12 @@ async fn write_one(
     let epoch = if mutant::is_active(Mutant::DeadLettersRepeat) { replica.leader_epoch().0 } else { 0 };
     let key = format!("letter:{}:{}:{}:{seeks}:{epoch}", queue.id.0, replica.group(), dead.offset);
     let level = api.access.deps().metadata.image().feature_level;
+    let stores_identity = |record: &OwnedRecord| {
+        queue.settings.is_webhook() && level >= feature_level::JOB_ACTIONS
+            || is_copy(record) && level >= feature_level::SELECTIVE_CANCELLATION
+    };
     let key = match record {
-        Some(record) if queue.settings.is_webhook() && level >= feature_level::JOB_ACTIONS => {
+        Some(record) if stores_identity(record) => {
             let identity = RecordIdentity::new(&tp.topic, tp.partition, record);
             let text = format!("{} {}", identity.position(), identity.timestamp_ms);
             letter.headers.push(header(DEAD_LETTER_IDENTITY_HEADER, text));
