@@ -160,7 +160,7 @@ impl ConsumerGroupLayer {
                 continue;
             };
             if self.record_if_group_limit(context, group, &error) && is_stored {
-                // Whoever creates a topic must not end the consumers, so they keep the topics that fit.
+                // The creation of a topic must not end the consumers, so they keep the topics that fit.
                 regex.iter().for_each(|regex| self.regex_evaluations.record(&metadata.image(), group, regex));
                 break;
             }
