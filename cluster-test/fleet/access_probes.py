@@ -110,7 +110,7 @@ class Probes:
                 errors: list[str] = []
                 try:
                     for response in BrokerStub(channel).FetchStream(request, metadata=headers):
-                        errors += [str(found.error) for found in response.partitions if found.HasField("error")]
+                        errors += [str(part.error) for part in response.partitions if part.HasField("error")]
                         if any(found.batches for found in response.partitions):
                             yield
                 except grpc.RpcError as error:

@@ -1,7 +1,7 @@
 """Runs every form of subscription with a regular expression, while the group coordinator fails and restarts.
 
-After each event, there is a new matching topic. Every consumer must then receive a new record from each of its
-topics, and none from other topics. The `.coordinator` tests of the clients cover subscriptions by name alone.
+After each event, there is a new matching topic. Every consumer must then receive a new record from each of
+its topics, and none from other topics. The clients' `.coordinator` tests cover subscriptions by name alone.
 """
 
 import os
@@ -46,8 +46,12 @@ class SubscribedConsumer:
             text=True,
         )
         cleanup.callback(process.kill)
-        lines = map(str.strip, process.stdout or ())
-        threading.Thread(target=lambda: [self.received.add(line) for line in lines], daemon=True).start()
+
+        def collect() -> None:
+            for line in process.stdout or ():
+                self.received.add(line.strip())
+
+        threading.Thread(target=collect, daemon=True).start()
 
 
 CONSUMERS = [
