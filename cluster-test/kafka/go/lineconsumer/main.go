@@ -26,7 +26,7 @@ func main() {
 		kgo.ConsumeResetOffset(reset),
 		kgo.ConsumeTopics(os.Args[4:]...),
 		kgo.DisableAutoCommit(),
-		kgo.MetadataMinAge(100*time.Millisecond),
+		kgo.MetadataMinAge(100 * time.Millisecond),
 		kgo.MetadataMaxAge(time.Second),
 	}
 	if strings.HasPrefix(os.Args[4], "^") {
