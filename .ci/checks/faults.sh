@@ -127,7 +127,7 @@ define recovery quick,full 'The procedures of docs/recovery.md; full: power cuts
 check_recovery() {
   require jq
   use_binaries
-  if is_full && [ $# = 0 ]; then set -- power_cuts_of_one power_cuts_of_three; fi
+  if is_full && [ $# = 0 ]; then set -- power_cuts_of_one power_cuts_of_three slow_recovery_of_many_partitions; fi
   bash .ci/suites/recovery "$bin" "$@"
 }
 

@@ -69,6 +69,9 @@ pub(crate) fn loss_not_accepted() -> CommandFailure {
 /// Maximum number of partitions recovered concurrently. Each recovery waits for the partition's new leader.
 const MAX_CONCURRENT_RECOVERIES: usize = 32;
 
+/// The cluster's status lists at most this many partitions with each problem.
+const MAX_LISTED_PARTITIONS: usize = 1_000;
+
 /// A partition to recover.
 struct PartitionToRecover {
     topic: String,
@@ -96,7 +99,7 @@ async fn resolve_targets(
     Ok(targets)
 }
 
-/// Finds the partitions that have no leader or no quorum in `topics`, or in all topics if `topics` is empty.
+/// Finds the partitions that may have no leader or no quorum in `topics`, or in all topics if `topics` is empty.
 async fn find_unavailable(
     context: &CommandContext,
     topics: &[String],
@@ -108,6 +111,9 @@ async fn find_unavailable(
     topic_infos.iter().try_for_each(|topic| check_item_error(topic.error.clone()))?;
     let status =
         admin.cluster_status(context.log_request("Admin/ClusterStatus", pb::ClusterStatusRequest {})).await?;
+    // The broker skips the partitions that need no recovery, so it is safe to name all of them.
+    let may_be_truncated =
+        status.leaderless.len().max(status.without_majority.len()) >= MAX_LISTED_PARTITIONS;
     let all = status.leaderless.into_iter().chain(status.without_majority);
     let mut found: BTreeSet<_> = all.map(|found| (found.topic, found.partition)).collect();
     // Shortly after a failure, the metadata image may still list leaders that are gone, so also count live
@@ -115,12 +121,12 @@ async fn find_unavailable(
     let live_brokers = status.brokers.iter().filter(|broker| broker.state() != pb::BrokerState::Fenced);
     let live_brokers: BTreeSet<u32> = live_brokers.map(|broker| broker.id).collect();
     for topic in &topic_infos {
-        let lacks_quorum = |partition: &&pb::PartitionInfo| {
+        let may_lack_quorum = |partition: &&pb::PartitionInfo| {
             let live_replicas =
                 partition.replicas.iter().filter(|broker| live_brokers.contains(broker)).count();
-            live_replicas * 2 <= partition.replicas.len()
+            may_be_truncated || live_replicas * 2 <= partition.replicas.len()
         };
-        let without_quorum = topic.partitions.iter().filter(lacks_quorum);
+        let without_quorum = topic.partitions.iter().filter(may_lack_quorum);
         found.extend(without_quorum.map(|partition| (topic.name.clone(), partition.partition)));
     }
     let found = found.into_iter().filter(|(topic, _)| topics.is_empty() || topics.contains(topic));
