@@ -67,14 +67,21 @@ scenario_missing_volume_with_only_replica() {
   topic=logs expect_from 150 100 199
 }
 
-scenario_recovery_while_volume_returns() { recover_while_volume_returns 120; }
 # The cluster's status lists only 1,000 partitions.
-scenario_slow_recovery_of_many_partitions() { recover_while_volume_returns 3150; }
-
-# Usage: recover_while_volume_returns PARTITIONS
-recover_while_volume_returns() {
+scenario_slow_recovery_of_many_partitions() {
   new_cluster 3
-  cli topic create logs --partitions "$1" --rf 1
+  cli topic create logs --partitions 3150 --rf 1
+  await_health
+  join_without_volume
+  follow a-volume-is-missing-or-wrong 2
+  eventually curl -fso /dev/null '127.0.1.3:8080/health/ready?catch_up=false'
+  eventually cli partition recover --all --unsafe
+  await_health
+}
+
+scenario_recovery_while_volume_returns() {
+  new_cluster 3
+  cli topic create logs --partitions 120 --rf 1
   topic=logs produce 0 99
   await_health
   join_without_volume

@@ -92,6 +92,10 @@ impl Api {
             async move {
                 let RecoverPartitionRequest { topic_partition, accepts_loss, dry_run, if_needed, gap } =
                     request;
+                // The metadata on a returned volume does not show that its replicas were lost.
+                if !dry_run || self.access.deps().metadata.quorum().lost_for.is_none() {
+                    self.access.require_current_metadata(deadline).await?;
+                }
                 let image = self.access.deps().metadata.image();
                 let topic = self.routing.topic(&image, &topic_partition.topic)?;
                 let partition = replica_lookup::partition(topic, topic_partition.partition)?;
