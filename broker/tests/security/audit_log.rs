@@ -71,7 +71,8 @@ async fn change_is_audited_with_old_and_new_state_before_response() {
     ];
     api.access.alter_acls(&broker_context(), acls, true).await.unwrap();
     let carol = context_for(cert_principal("carol"));
-    let request = CreateTopicRequest { name: "orders".into(), partitions: 2, ..Default::default() };
+    let labels = [("tier".to_owned(), "gold".to_owned())].into();
+    let request = CreateTopicRequest { name: "orders".into(), partitions: 2, labels, ..Default::default() };
     api.topics.create_topic(&carol, CreateTopicRequest { dry_run: true, ..request.clone() }).await.unwrap();
     api.topics.create_topic(&carol, request).await.unwrap();
     let password = Some(SecretText("planted".into()));
@@ -122,9 +123,10 @@ async fn change_is_audited_with_old_and_new_state_before_response() {
         entry_for("create_topic")["before"].is_null()
             && entry_for("create_topic")["after"]["partitions"] == 2
     );
-    assert!(
-        entry_for("delete_topic")["after"].is_null()
-            && entry_for("delete_topic")["before"]["partitions"] == 2
+    assert!(entry_for("delete_topic")["after"].is_null());
+    assert_eq!(
+        entry_for("delete_topic")["before"],
+        serde_json::json!({"partitions": 2, "replication_factor": 1, "settings": {}, "labels": {"tier": "gold"}})
     );
     assert_eq!(entry_for("purge_topic")["before"]["deleted_topic_ids"][0], deleted.id.to_string());
     assert_eq!(entry_for("put_user")["after"]["roles"][0], "ops");
