@@ -38,7 +38,7 @@ const WRITE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Crate names that are accepted as a log filter on their own. Any other bare word is rejected, because it
 /// would be taken as a target and silence all other targets.
-const KNOWN_CRATES: [&str; 35] = [
+const KNOWN_CRATES: [&str; 37] = [
     "altair",
     "api",
     "broker",
@@ -46,6 +46,8 @@ const KNOWN_CRATES: [&str; 35] = [
     "disk",
     "encryption",
     "engine",
+    "engine_metadata",
+    "engine_raft",
     "grpc_server",
     "h2",
     "http_server",
@@ -167,6 +169,16 @@ fn expand_renamed_modules(level: &str) -> String {
     filter
 }
 
+/// Adds a directive for each module that the filter names by its re-export in `engine`. A directive for all of `engine`
+/// needs none, because it selects every target with that prefix.
+fn expand_reexported_modules(level: &str) -> String {
+    let mut filter = level.to_owned();
+    for part in level.split(',').filter_map(|part| part.trim().strip_prefix("engine::")) {
+        filter.push_str(&format!(",engine_raft::{part},engine_metadata::{part}"));
+    }
+    filter
+}
+
 /// Prepends default levels for noisy libraries to the filter. The user's own directives take precedence.
 fn with_library_defaults(level: &str) -> String {
     // openraft logs every step of every group, so only its errors are shown by default. Unless the filter
@@ -179,7 +191,8 @@ fn with_library_defaults(level: &str) -> String {
     } else {
         "openraft::raft=off,openraft::core::heartbeat=off,openraft::core::raft_core=off,openraft::storage::callback=off,"
     };
-    format!("openraft=error,{silenced}h2=warn,hyper=warn,tonic=warn,{}", expand_moved_targets(level))
+    let filter = expand_reexported_modules(&expand_moved_targets(level));
+    format!("openraft=error,{silenced}h2=warn,hyper=warn,tonic=warn,{filter}")
 }
 
 /// Starts logging to standard error. `level` is a level or a `tracing` filter such as `info,engine::raft=debug`.
@@ -413,6 +426,28 @@ mod tests {
                 .ends_with("log_compaction=debug")
         );
         assert_eq!(expand_moved_targets("engine::partition=debug"), "engine::partition=debug");
+    }
+
+    #[test]
+    fn released_filters_select_the_modules_of_all_engine_crates() {
+        let selected = |level: &str| {
+            let filter = EnvFilter::try_new(with_library_defaults(level)).unwrap();
+            let subscriber = tracing_subscriber::fmt().with_env_filter(filter).finish();
+            tracing::subscriber::with_default(subscriber, || {
+                [
+                    tracing::enabled!(target: "engine_raft::raft::transport", tracing::Level::DEBUG),
+                    tracing::enabled!(target: "engine_metadata::metadata::shared_context", tracing::Level::DEBUG),
+                    tracing::enabled!(target: "engine::partition::manager", tracing::Level::DEBUG),
+                ]
+            })
+        };
+        assert_eq!(selected("info"), [false; 3]);
+        assert_eq!(selected("info,engine=debug"), [true; 3]);
+        assert_eq!(selected("info,broker=debug"), [true; 3]);
+        assert_eq!(selected("info,engine::raft=debug"), [true, false, false]);
+        assert_eq!(selected("info,broker::raft::transport=debug"), [true, false, false]);
+        assert_eq!(selected("info,engine::metadata::core=debug"), [false, true, false]);
+        assert_eq!(selected("engine=debug,engine::metadata=warn"), [true, false, true]);
     }
 
     #[test]

@@ -79,14 +79,34 @@ const ALLOWED_CRATE_DEPS: &[(&str, &str, &[&str])] = &[
     ),
     ("settings", "broker/settings", &["wire"]),
     (
-        "engine",
-        "broker/engine",
+        "engine-raft",
+        "broker/engine-raft",
         &[
             "mutant",
             "settings",
             "wire",
             "disk",
             "disk-scheduler",
+            "raft-store",
+            "partition-log",
+            "remote-log",
+            "object-storage",
+        ],
+    ),
+    (
+        "engine-metadata",
+        "broker/engine-metadata",
+        &["engine-raft", "mutant", "settings", "wire", "disk", "raft-store"],
+    ),
+    (
+        "engine",
+        "broker/engine",
+        &[
+            "engine-raft",
+            "engine-metadata",
+            "mutant",
+            "wire",
+            "disk",
             "raft-store",
             "partition-log",
             "key-index",
@@ -158,7 +178,10 @@ const ALLOWED_CRATE_DEPS: &[(&str, &str, &[&str])] = &[
     ),
 ];
 
-/// The top-level modules of `engine`, lowest layer first, each with the modules that it may import.
+const ENGINE_SOURCES: [&str; 3] =
+    ["broker/engine-raft/src/", "broker/engine-metadata/src/", "broker/engine/src/"];
+
+/// The top-level modules of the `engine` crates, lowest layer first, each with the modules that it may import.
 const ALLOWED_ENGINE_IMPORTS: &[(&str, &[&str])] = &[
     ("runtime", &[]),
     ("config", &["runtime"]),
@@ -244,10 +267,10 @@ const RESTRICTED_CRATES: &[(&str, &[&str])] = &[
             "raft-store/src/",
             "raft-store/tests/",
             "raft-store/benches/",
-            "broker/engine/src/raft/",
-            "broker/engine/src/metadata/",
+            "broker/engine-raft/src/raft/",
+            "broker/engine-metadata/src/metadata/",
             "broker/engine/src/partition/",
-            "broker/engine/src/runtime/",
+            "broker/engine-raft/src/runtime/",
             "cluster-test/raft-floor/",
             // Looks for the crate name in profiles.
             "cluster-test/src/bin/perf/counts/callgrind.rs",
@@ -263,8 +286,8 @@ const RESTRICTED_CRATES: &[(&str, &[&str])] = &[
             "broker/grpc/src/",
             "broker/push/src/",
             "client/src/",
-            "broker/engine/src/raft/transport",
-            "broker/engine/src/runtime/http_executor",
+            "broker/engine-raft/src/raft/transport",
+            "broker/engine-raft/src/runtime/http_executor",
             "examples/push/",
         ],
     ),
@@ -291,14 +314,14 @@ const STD_FS_ALLOWED_PATHS: &[&str] = &[
     // Corrupts the files of sled, which does not use `Disk`.
     "storage/key-index/src/index/tests.rs",
     // Regenerates files in the source tree.
-    "broker/engine/src/metadata/topic/setting_table/tests.rs",
+    "broker/engine-metadata/src/metadata/topic/setting_table/tests.rs",
     // A key file is the operator's file, and may be a pipe.
     "storage/encryption/src/key_source.rs",
     // Real processes with real files: never part of a simulated broker.
     "broker/local/src/",
     "broker/src/commands/",
     // Reads cgroup information from the kernel, which is not on a broker's disk.
-    "broker/engine/src/runtime/process_memory_limit.rs",
+    "broker/engine-raft/src/runtime/process_memory_limit.rs",
     // Reads the configuration file before the node is created.
     "broker/src/config/",
     // Certificates are the operator's files, not broker data.
@@ -328,7 +351,13 @@ const STD_FS_ALLOWED_PATHS: &[&str] = &[
 fn tables_name_existing_paths() {
     let files = workspace_files(".rs");
     let mut prefixes: Vec<String> = Vec::new();
-    prefixes.extend(ALLOWED_ENGINE_IMPORTS.iter().map(|(module, _)| format!("broker/engine/src/{module}")));
+    for (module, _) in ALLOWED_ENGINE_IMPORTS {
+        let paths = ENGINE_SOURCES.map(|directory| format!("{directory}{module}"));
+        assert!(
+            files.iter().any(|file| paths.iter().any(|path| file.starts_with(path))),
+            "{module} does not exist"
+        );
+    }
     prefixes.extend(ALLOWED_API_IMPORTS.iter().map(|(module, _)| format!("broker/api/src/{module}")));
     for (_, paths) in RESTRICTED_CRATES {
         prefixes.extend(paths.iter().copied().map(String::from));
@@ -356,9 +385,8 @@ fn crates_depend_downwards_only() {
 #[test]
 fn modules_import_downwards_only() {
     let mut violations = Vec::new();
-    for (directory, allowed_imports) in
-        [("broker/engine/src/", ALLOWED_ENGINE_IMPORTS), ("broker/api/src/", ALLOWED_API_IMPORTS)]
-    {
+    let engine = ENGINE_SOURCES.map(|directory| (directory, ALLOWED_ENGINE_IMPORTS));
+    for (directory, allowed_imports) in engine.into_iter().chain([("broker/api/src/", ALLOWED_API_IMPORTS)]) {
         let allowed_imports: BTreeMap<&str, &[&str]> = allowed_imports.iter().copied().collect();
         for source in rust_sources().iter().filter(|source| source.path.starts_with(directory)) {
             let module = top_module(&source.path[directory.len()..]);
@@ -418,7 +446,7 @@ fn file_access_and_randomness_use_injected_dependencies() {
         if !may_use_std_fs && !in_tests && code.contains("std::fs") {
             violations.push(format!("{}: use disk::Disk instead of std::fs", source.path));
         }
-        let is_runtime = source.path.starts_with("broker/engine/src/runtime/");
+        let is_runtime = source.path.starts_with("broker/engine-raft/src/runtime/");
         if !in_tests && !is_runtime {
             for (pattern, replacement) in
                 [("thread_rng(", "runtime::Random"), ("Uuid::new_v4", "runtime::Random")]
@@ -476,6 +504,8 @@ fn source_tree_has_no_unfinished_work_markers() {
 const CLIENT_NEUTRAL_PATHS: &[&str] = &[
     "broker/api/src/",
     "broker/engine/src/",
+    "broker/engine-metadata/src/",
+    "broker/engine-raft/src/",
     "broker/grpc/src/",
     "broker/http/src/",
     "broker/kafka/src/",

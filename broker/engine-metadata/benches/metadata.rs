@@ -5,10 +5,10 @@
 use std::collections::BTreeSet;
 
 use criterion::{BatchSize, Criterion, criterion_group, criterion_main};
-use engine::metadata::command::{BrokerRegistration, Command, CreateTopic, LeaderReport};
-use engine::metadata::state::MetadataState;
-use engine::metadata::topic::config::TopicConfig;
-use engine::raft::{GRPC_LISTENER, HTTP_LISTENER};
+use engine_metadata::metadata::command::{BrokerRegistration, Command, CreateTopic, LeaderReport};
+use engine_metadata::metadata::state::MetadataState;
+use engine_metadata::metadata::topic::config::TopicConfig;
+use engine_raft::raft::{GRPC_LISTENER, HTTP_LISTENER};
 use uuid::Uuid;
 use wire::ids::{BrokerId, LeaderEpoch, ReplicaId, TopicId};
 
@@ -70,7 +70,7 @@ fn bench_metadata_apply(criterion: &mut Criterion) {
     bench_command("a topic of 12 partitions", create_topic(2, 12));
     let report_leaders = |epoch| {
         let topic = state.image().topic("topic-1").unwrap();
-        let report = |partition: &std::sync::Arc<engine::metadata::image::Partition>| LeaderReport {
+        let report = |partition: &std::sync::Arc<engine_metadata::metadata::image::Partition>| LeaderReport {
             group: partition.group,
             replica: partition.preferred,
             epoch: LeaderEpoch(epoch),

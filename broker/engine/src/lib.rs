@@ -1,9 +1,8 @@
 //! The broker's core: Raft groups, cluster metadata, partitions and consumer groups. Request semantics are
 //! defined in the `api` crate.
 //!
-//! The modules are layered, and each may use only those listed before it: [`chunked_map`], [`runtime`],
-//! [`offset_gaps`], [`config`], [`raft`], [`group`], [`queue`], [`transaction`], [`schema`], [`metadata`], [`security`],
-//! [`partition`].
+//! This crate defines [`partition`]. The layers below it are in [`engine_raft`] and [`engine_metadata`], so that they
+//! compile in parallel. Other crates use them through the re-exports here.
 //!
 //! **Design rules** (numbered as in `docs/architecture.md`):
 //!
@@ -13,15 +12,7 @@
 //! 4. State machines are pure.
 //! 5. Data is durable before it is visible.
 
-pub mod chunked_map;
-pub mod config;
-pub mod group;
-pub mod metadata;
-pub mod offset_gaps;
 pub mod partition;
-pub mod queue;
-pub mod raft;
-pub mod runtime;
-pub mod schema;
-pub mod security;
-pub mod transaction;
+
+pub use engine_metadata::{chunked_map, group, metadata, offset_gaps, queue, schema, security, transaction};
+pub use engine_raft::{config, raft, runtime};

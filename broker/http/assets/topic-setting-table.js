@@ -1,4 +1,4 @@
-// The topic settings. The rows are generated from broker/engine/src/metadata/topic/setting_table.rs.
+// The topic settings. The rows are generated from broker/engine-metadata/src/metadata/topic/setting_table.rs.
 
 /** @type {[key: string, label: string, format: "text" | "duration" | "size", hint: string][]} */
 // biome-ignore format: generated

@@ -262,8 +262,7 @@ fn invalid_request_methods_are_detected() {
 
 /// Directories that must not use protobuf message types. The files in `PEER_RPC_FILES` are exempt, because
 /// RPCs between brokers and between mirrored clusters use the same messages.
-const PROTOBUF_FREE_PATHS: &[&str] =
-    &["broker/api/src/", "broker/engine/src/", "broker/http/src/", "broker/src/"];
+const PROTOBUF_FREE_PATHS: &[&str] = &["broker/api/src/", "broker/engine", "broker/http/src/", "broker/src/"];
 const PEER_RPC_FILES: &[&str] = &[
     "/rpc.rs",
     "api/src/queues/ack_copy.rs",

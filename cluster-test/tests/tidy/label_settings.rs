@@ -2,12 +2,12 @@
 
 use super::tree::rust_sources;
 
-const OWNER: &str = "broker/engine/src/metadata/topic/label_settings.rs";
+const OWNER: &str = "broker/engine-metadata/src/metadata/topic/label_settings.rs";
 
 /// The other files that may name such a label on one line.
 const EXCEPTIONS: [&str; 2] = [
     // The description of `max_compaction_lag_ms` tells users about its label.
-    "broker/engine/src/metadata/topic/setting_table.rs",
+    "broker/engine-metadata/src/metadata/topic/setting_table.rs",
     // Released brokers report `max_compaction_lag_ms` also as a label, which a resource file must not repeat.
     "cli/resources/src/cluster_state.rs",
 ];

@@ -567,12 +567,7 @@ pub fn decode_commands(body: &[u8]) -> Result<Vec<Command>, MetadataDecodeError>
 
 impl Command {
     /// Adds the records below `log_start` that a consumer group has not committed to its total of lost records.
-    pub(crate) fn record_loss(
-        id: GroupId,
-        partition: TopicIdPartition,
-        log_start: Offset,
-        time_ms: i64,
-    ) -> Self {
+    pub fn record_loss(id: GroupId, partition: TopicIdPartition, log_start: Offset, time_ms: i64) -> Self {
         Self::Group {
             id,
             command: GroupCommand::RecordLoss { topic_partition: partition, log_start, time_ms },

@@ -354,7 +354,7 @@ impl Metadata {
     }
 
     /// Announces the state of this broker's disk to the other brokers.
-    pub(crate) fn report_disk_status(&self, status: DiskStatus) {
+    pub fn report_disk_status(&self, status: DiskStatus) {
         self.core.update_identity(|identity| identity.disk_status = status);
     }
 
@@ -391,7 +391,8 @@ impl Metadata {
         locked(&self.core.wait_reason).clone()
     }
 
-    pub(crate) fn local_identity(&self) -> Arc<LocalIdentity> {
+    /// Returns the identity that this broker announces to its peers.
+    pub fn local_identity(&self) -> Arc<LocalIdentity> {
         self.core.identity.borrow().clone()
     }
 

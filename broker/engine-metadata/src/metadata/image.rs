@@ -342,7 +342,7 @@ impl Topic {
     }
 
     /// The configuration that the topic's replicas enforce.
-    pub(crate) fn replica_config(&self) -> TopicConfig {
+    pub fn replica_config(&self) -> TopicConfig {
         TopicConfig { min_insync_replicas: self.effective_min_insync_replicas(), ..self.config.clone() }
     }
 

@@ -23,7 +23,7 @@ pub(crate) const CLAIMS_MAX: u32 = 200_000;
 /// The share of a limit from which operators are warned.
 const WARNING_PERCENT: usize = 80;
 /// Evicting an entry that was used within this time can turn a retry into a duplicate.
-pub(crate) const RETRY_WINDOW_MS: i64 = 15 * 60 * 1000;
+pub const RETRY_WINDOW_MS: i64 = 15 * 60 * 1000;
 /// Updates can exceed a limit in bytes by this share, so that a queue can be paused or a password changed.
 const UPDATE_RESERVE_PERCENT: usize = 5;
 /// An entry can always be updated to this size, even in a cluster that was above the limit before it applied.
@@ -42,15 +42,17 @@ pub struct StateLimit {
     pub remedy: &'static str,
 }
 
-macro_rules! limits {
+/// Defines [`StateLimit`] constants, each from its name, maximum, unit and remedy.
+#[macro_export]
+macro_rules! state_limits {
     ($($constant:ident: $name:literal, $max:expr, $unit:literal,
        $remedy:literal;)*) => {
-        $(pub(crate) const $constant: StateLimit = StateLimit { name: $name, max: $max, unit: $unit, remedy: $remedy };)*
+        $(#[doc = concat!("The limit on ", $unit, ".")]
+        pub const $constant: StateLimit = StateLimit { name: $name, max: $max, unit: $unit, remedy: $remedy };)*
     };
 }
-pub(crate) use limits;
 
-limits! {
+state_limits! {
     // `cluster_usage` replaces the first three maximums with the cluster's settings.
     GROUPS: "consumer_groups", 0, "consumer groups",
         "delete unused groups or raise limits.consumer_groups, because at the limit new groups are rejected";
@@ -82,13 +84,14 @@ limits! {
 }
 
 impl StateLimit {
-    pub(crate) fn usage(self, used: usize) -> LimitUsage {
+    /// Returns the usage of a table that holds `used` units.
+    pub fn usage(self, used: usize) -> LimitUsage {
         LimitUsage { limit: self, used, needs_attention: used * 100 >= self.max * WARNING_PERCENT }
     }
 
     /// Returns the usage of a table that evicts idle entries. Being full is normal for it, so only the entries that
     /// clients may still need count toward a warning.
-    pub(crate) fn usage_with_eviction(self, used: usize, count_recent: impl FnOnce() -> usize) -> LimitUsage {
+    pub fn usage_with_eviction(self, used: usize, count_recent: impl FnOnce() -> usize) -> LimitUsage {
         let needs_attention = self.usage(used).needs_attention && self.usage(count_recent()).needs_attention;
         LimitUsage { limit: self, used, needs_attention }
     }
@@ -104,7 +107,7 @@ impl StateLimit {
     }
 
     /// Refuses growth beyond the limit. A collection that already exceeds it can still change and shrink.
-    pub(crate) fn check(self, used: usize, added: usize) -> Result<(), ApiError> {
+    pub fn check(self, used: usize, added: usize) -> Result<(), ApiError> {
         if added == 0 || used + added <= self.max {
             return Ok(());
         }

@@ -93,7 +93,7 @@ mod tests {
     }
 
     fn peer_health(id: u32, verdict: PeerLiveness, silent_secs: u64) -> (BrokerId, PeerHealth) {
-        let mut hello = crate::raft::hello();
+        let mut hello = crate::raft::test_hello();
         hello.identity.metadata_replica = ReplicaId(u64::from(id));
         let health = PeerHealth {
             liveness: verdict,

@@ -463,7 +463,7 @@ mod tests {
 
     #[test]
     fn only_handshakes_of_live_peers_are_used() {
-        let hello = Arc::new(crate::raft::hello());
+        let hello = Arc::new(crate::raft::test_hello());
         let peer_health = |verdict| PeerHealth {
             liveness: verdict,
             hello: Some(hello.clone()),

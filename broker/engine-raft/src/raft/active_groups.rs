@@ -19,7 +19,7 @@ const FULL_SCAN_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Tracks the groups that have changed since one task last visited them. A group becomes active when it is
 /// opened or closed, when its Raft metrics change, and when it is activated explicitly.
-pub(crate) struct ActiveGroups {
+pub struct ActiveGroups {
     links: Arc<PeerTransportState>,
     activated: Arc<ActivatedGroups>,
     /// For each running group, a pending future whose waker activates the group.
@@ -47,18 +47,18 @@ impl ActiveGroups {
     }
 
     /// Includes a group in the next [`Self::take`]. The task calls this for a group that still has work.
-    pub(crate) fn activate(&mut self, group: RaftGroupId) {
+    pub fn activate(&mut self, group: RaftGroupId) {
         locked(&self.activated).insert(group);
     }
 
     /// Includes every running group in the next [`Self::take`].
-    pub(crate) fn activate_all(&mut self) {
+    pub fn activate_all(&mut self) {
         self.next_full_scan = Instant::now();
     }
 
     /// Returns the active groups, including closed ones, and makes them idle. The caller reads their state
     /// after this call, so any change that it does not see activates the group again.
-    pub(crate) fn take(&mut self) -> BTreeSet<RaftGroupId> {
+    pub fn take(&mut self) -> BTreeSet<RaftGroupId> {
         let mut groups = std::mem::take(&mut *locked(&self.activated));
         if Instant::now() >= self.next_full_scan {
             self.next_full_scan = Instant::now() + FULL_SCAN_INTERVAL;

@@ -16,9 +16,9 @@ use super::transport::raft_message_codec::{AppendRequestBody, SnapshotOffer};
 
 /// Rejects fenced leaders, and leaders whose log conflicts with locally committed entries.
 #[derive(Clone)]
-pub(crate) struct AppendValidator {
+pub struct AppendValidator {
     pub(crate) fenced: FencedReplicas,
-    pub(crate) log: RaftGroupLogStore<TypeConfig>,
+    pub log: RaftGroupLogStore<TypeConfig>,
     pub(crate) peers: Arc<SharedPeerContext>,
     /// True for a partition on a broker without fsync. A power failure then explains a lost or conflicting entry, and
     /// only this replica has to recover.

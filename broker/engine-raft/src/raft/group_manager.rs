@@ -123,11 +123,14 @@ impl RaftGroups {
         Self(Arc::new(RaftGroupsInner { links, wal }))
     }
 
-    pub(crate) fn links(&self) -> &Arc<PeerTransportState> {
+    /// Outside this crate, only for tests.
+    #[doc(hidden)]
+    pub fn links(&self) -> &Arc<PeerTransportState> {
         &self.0.links
     }
 
-    pub(crate) fn follower_pacing(&self) -> &FollowerPacing {
+    /// Returns the state that slows down proposals while a follower has a backlog.
+    pub fn follower_pacing(&self) -> &FollowerPacing {
         &self.0.links.follower_pacing
     }
 
@@ -248,22 +251,24 @@ impl RaftGroups {
     }
 
     /// Creates the set of groups to visit for one periodic task.
-    pub(crate) fn active_groups(&self) -> ActiveGroups {
+    pub fn active_groups(&self) -> ActiveGroups {
         ActiveGroups::new(self.0.links.clone())
     }
 
     /// Makes every periodic task visit a group, after a change that its Raft metrics do not show.
-    pub(crate) fn activate(&self, group: RaftGroupId) {
+    pub fn activate(&self, group: RaftGroupId) {
         self.0.links.groups.activate(group.0);
     }
 
-    pub(crate) fn running_group(&self, group: RaftGroupId) -> Result<Arc<RunningGroup>, RaftGroupError> {
+    /// Outside this crate, only for tests.
+    #[doc(hidden)]
+    pub fn running_group(&self, group: RaftGroupId) -> Result<Arc<RunningGroup>, RaftGroupError> {
         self.0.links.groups.get(group.0).ok_or(RaftGroupError::NotRunning(group))
     }
 
     /// Purges a group's log up to `index`, unless an earlier purge is still waiting for a follower. A follower that
     /// does not acknowledge these entries soon is left behind.
-    pub(crate) async fn purge_log(&self, group: RaftGroupId, index: u64) {
+    pub async fn purge_log(&self, group: RaftGroupId, index: u64) {
         if let Ok(running) = self.running_group(group) {
             running.purge_log(index).await;
         }
@@ -280,12 +285,12 @@ impl RaftGroups {
     }
 
     /// See [`RunningGroup::last_transfer`].
-    pub(crate) fn last_transfer(&self, group: RaftGroupId) -> Option<(u64, Instant)> {
+    pub fn last_transfer(&self, group: RaftGroupId) -> Option<(u64, Instant)> {
         self.running_group(group).ok()?.last_transfer()
     }
 
     /// Returns the time in which a majority of a group's voters stores a message and responds.
-    pub(crate) fn quorum_response_time(&self, group: RaftGroupId) -> Duration {
+    pub fn quorum_response_time(&self, group: RaftGroupId) -> Duration {
         let Ok(running) = self.running_group(group) else { return Duration::ZERO };
         self.0.links.quorum_response_time(running.summary().voters().map(|(_, broker)| broker))
     }
@@ -325,12 +330,7 @@ impl RaftGroups {
     }
 
     /// Returns true if, within `timeout`, a follower responds to a new request and has every entry that this leader has now.
-    pub(crate) async fn probe_follower(
-        &self,
-        group: RaftGroupId,
-        follower: ReplicaId,
-        timeout: Duration,
-    ) -> bool {
+    pub async fn probe_follower(&self, group: RaftGroupId, follower: ReplicaId, timeout: Duration) -> bool {
         let Ok(running) = self.running_group(group) else { return false };
         let (started_at, last_index) = (Instant::now(), running.status().last_index);
         running.send_heartbeat().await;
@@ -390,7 +390,8 @@ impl RaftGroups {
         }
     }
 
-    pub(crate) fn task_failures(&self) -> &TaskFailures {
+    /// Returns the failures of the broker's background tasks.
+    pub fn task_failures(&self) -> &TaskFailures {
         self.0.links.tasks.failures()
     }
 

@@ -36,7 +36,7 @@ impl RaftGroups {
 
     /// Like [`RaftGroups::confirm_leadership`], and returns the replicas that confirmed. If `preferred` is a
     /// quorum, the other voters are contacted only when one of its members fails or is late.
-    pub(crate) async fn confirm_leadership_with(
+    pub async fn confirm_leadership_with(
         &self,
         group: RaftGroupId,
         preferred: &BTreeSet<u64>,

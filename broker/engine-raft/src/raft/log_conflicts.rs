@@ -32,7 +32,7 @@ const MARKER_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The conflicts that this broker knows about.
 #[derive(Default)]
-pub(crate) struct LogConflicts {
+pub struct LogConflicts {
     /// The description of this broker's first conflict.
     local: watch::Sender<Option<String>>,
     /// The peers whose last heartbeat announced a conflict.
@@ -41,7 +41,7 @@ pub(crate) struct LogConflicts {
 
 impl LogConflicts {
     /// Reports that the leader of `group` contradicts this broker's committed entries.
-    pub(crate) fn report_local(&self, group: u64, reason: &str) {
+    pub fn report_local(&self, group: u64, reason: &str) {
         let message = format!(
             "raft group {group} conflicts with entries committed on this broker: {reason}. A majority of the \
              group's brokers has lost acknowledged writes, possibly because an old copy of a data directory \

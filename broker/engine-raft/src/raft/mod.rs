@@ -22,16 +22,16 @@ mod purge_deadline;
 mod running_group;
 mod safety_violation_check;
 mod service;
-pub(crate) mod snapshot_buffer;
+pub mod snapshot_buffer;
 mod snapshot_transfer;
 pub(crate) mod transport;
 mod type_erased_value;
 
-pub(crate) use active_groups::ActiveGroups;
+pub use active_groups::ActiveGroups;
 pub use boxed_state_machine::{BoxedStateMachine, RaftHandle};
 pub use clock::cluster_time::{ClockUncertainty, ClusterTime, ClusterTimeSample, format_skew};
 pub use clock::persisted_time::read_last_time;
-pub(crate) use demotion::report::DEMOTION_LEVEL;
+pub use demotion::report::DEMOTION_LEVEL;
 pub use demotion::report::SlownessEvidence;
 pub use demotion::table::{LocalPerformance, MAX_ROUND_TRIP};
 pub use error::{PeerRpcError, RaftGroupError};
@@ -44,23 +44,25 @@ pub use peer::advertised_listeners::{AdvertisedListeners, GRPC_LISTENER, HTTP_LI
 pub use peer::disk_status::DiskStatus;
 pub use peer::failure_detector::{PeerHealth, PeerLiveness};
 pub use peer::handshake::{Hello, HelloDecodeError, LocalIdentity, PROTOCOL_VERSION};
-pub(crate) use peer::incarnation_check::OldCopyEvidence;
+pub use peer::incarnation_check::OldCopyEvidence;
 pub use peer::incarnation_check::{RegisteredIncarnations, TrustedPeerAddresses};
 pub use peer::peer_registry::{MAX_RPC_BYTES, PeerService};
-pub(crate) use peer::state::{
+pub use peer::state::{
     BrokerRemovedError, LOST_DATA_DETECTION_LEVEL, SLOW_HEARTBEATS_LEVEL, UnsupportedFeatureLevel,
 };
 pub use peer::state::{PeerAddressAndDirectoryId, PeerHeartbeatConfig};
-pub(crate) use service::report::LINK_REPORTS_LEVEL;
+pub use service::report::LINK_REPORTS_LEVEL;
 pub use service::state::{ServiceState, WithdrawalCause};
 pub use service::table::BrokenLink;
 pub use snapshot_transfer::{
     MAX_MANIFEST_BYTES, MAX_RANGE_BYTES, OfferedSnapshot, SnapshotExchange, SnapshotRangeFetcher,
 };
-pub(crate) use transport::follower_pacing::FOLLOWER_PACING_LEVEL;
+pub use transport::follower_pacing::FOLLOWER_PACING_LEVEL;
+#[doc(hidden)]
+pub use transport::raft_message_codec::VoteRequestBody;
 pub use type_erased_value::TypeErasedValue;
 
-#[cfg(test)]
-pub(crate) use peer::handshake::tests::hello;
+#[cfg(any(test, feature = "testing"))]
+pub use peer::handshake::test_hello;
 #[cfg(test)]
 mod tests;

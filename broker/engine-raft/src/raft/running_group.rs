@@ -81,10 +81,10 @@ pub(crate) struct FollowerAppendStream {
 }
 
 /// A Raft group that is running on this broker.
-pub(crate) struct RunningGroup {
+pub struct RunningGroup {
     pub(crate) group: u64,
-    pub(crate) raft: RaftHandle,
-    pub(crate) snapshots: Arc<dyn SnapshotExchange>,
+    pub raft: RaftHandle,
+    pub snapshots: Arc<dyn SnapshotExchange>,
     pub(crate) metrics: WatchReceiverOf<TypeConfig, RaftMetrics<TypeConfig>>,
     pub(crate) tasks: TaskScope,
     /// Held while a snapshot is pulled and installed.
@@ -92,7 +92,7 @@ pub(crate) struct RunningGroup {
     pub(crate) probe: ReplicaEventReporter,
     /// The most recent leadership transfer.
     pub(crate) last_transfer: Mutex<Option<PendingLeadershipTransfer>>,
-    pub(crate) validator: AppendValidator,
+    pub validator: AppendValidator,
     pub(crate) purge_deadline: PurgeDeadline,
 }
 
@@ -296,7 +296,7 @@ impl RunningGroup {
         *self.raft.node_id()
     }
 
-    pub(crate) fn status(&self) -> RaftGroupStatus {
+    pub fn status(&self) -> RaftGroupStatus {
         self.with_metrics(status)
     }
 
@@ -310,7 +310,7 @@ impl RunningGroup {
         self.raft.with_raft_state(|state| state.log_ids.last().copied()).await.ok().flatten()
     }
 
-    pub(crate) async fn handle_vote(
+    pub async fn handle_vote(
         &self,
         body: VoteRequestBody,
         pre_vote: bool,

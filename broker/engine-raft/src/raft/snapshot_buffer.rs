@@ -18,27 +18,31 @@ use tokio::time::Instant;
 use super::snapshot_transfer::{MAX_RANGE_BYTES, SnapshotRangeFetcher};
 
 /// The length of a descriptor, and of a range request.
-pub(crate) const BUFFER_MESSAGE_LEN: usize = 20;
+pub const BUFFER_MESSAGE_LEN: usize = 20;
 
 /// Identifies an offered buffer, and lets the receiver verify it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct BufferDescriptor {
+pub struct BufferDescriptor {
+    /// Distinguishes the buffers of one sender.
     pub id: u64,
+    /// The length in bytes.
     pub len: usize,
     crc: u32,
 }
 
 impl BufferDescriptor {
-    pub(crate) fn encode(self) -> Vec<u8> {
+    /// Encodes the descriptor in [`BUFFER_MESSAGE_LEN`] bytes.
+    pub fn encode(self) -> Vec<u8> {
         encode_message(self.id, self.len, self.crc)
     }
 
-    pub(crate) fn decode(bytes: &[u8]) -> io::Result<Self> {
+    /// Decodes the result of [`BufferDescriptor::encode`].
+    pub fn decode(bytes: &[u8]) -> io::Result<Self> {
         decode_message(bytes).map(|(id, len, crc)| Self { id, len, crc })
     }
 
     /// Pulls and verifies the buffer. Each range request starts with `prefix`.
-    pub(crate) async fn pull(self, fetcher: &SnapshotRangeFetcher, prefix: &[u8]) -> io::Result<Bytes> {
+    pub async fn pull(self, fetcher: &SnapshotRangeFetcher, prefix: &[u8]) -> io::Result<Bytes> {
         let (mut bytes, mut crc) = (Vec::new(), 0);
         bytes.try_reserve_exact(self.len)?;
         while bytes.len() < self.len {
@@ -57,7 +61,8 @@ impl BufferDescriptor {
 
 /// A buffer that can be pulled for as long as this value exists, even if there is a newer snapshot.
 #[derive(Debug)]
-pub(crate) struct OfferedBuffer {
+pub struct OfferedBuffer {
+    /// The descriptor to send to the receiver.
     pub descriptor: BufferDescriptor,
     last_read: Mutex<Instant>,
     content: Mutex<(Bytes, Option<OwnedSemaphorePermit>)>,
@@ -65,16 +70,11 @@ pub(crate) struct OfferedBuffer {
 
 /// The buffers that peers can currently pull.
 #[derive(Debug, Default)]
-pub(crate) struct OfferedBuffers(Mutex<Vec<Weak<OfferedBuffer>>>);
+pub struct OfferedBuffers(Mutex<Vec<Weak<OfferedBuffer>>>);
 
 impl OfferedBuffers {
     /// Offers a buffer. One with a memory `permit` needs a unique ID, and is freed once its last range is read.
-    pub(crate) fn offer(
-        &self,
-        id: u64,
-        bytes: Bytes,
-        permit: Option<OwnedSemaphorePermit>,
-    ) -> Arc<OfferedBuffer> {
+    pub fn offer(&self, id: u64, bytes: Bytes, permit: Option<OwnedSemaphorePermit>) -> Arc<OfferedBuffer> {
         let descriptor = BufferDescriptor { id, len: bytes.len(), crc: crc32c::crc32c(&bytes) };
         let buffer = Arc::new(OfferedBuffer {
             descriptor,
@@ -88,7 +88,7 @@ impl OfferedBuffers {
     }
 
     /// Frees the buffers that hold a permit although their receiver has read nothing for `timeout`.
-    pub(crate) fn free_stalled(&self, timeout: Duration) {
+    pub fn free_stalled(&self, timeout: Duration) {
         for buffer in locked(&self.0).iter().filter_map(Weak::upgrade) {
             let (bytes, permit) = &mut *locked(&buffer.content);
             if locked(&buffer.last_read).elapsed() >= timeout && permit.take().is_some() {
@@ -97,7 +97,8 @@ impl OfferedBuffers {
         }
     }
 
-    pub(crate) fn read_range(&self, request: &[u8]) -> io::Result<Bytes> {
+    /// Responds to a range request of [`BufferDescriptor::pull`].
+    pub fn read_range(&self, request: &[u8]) -> io::Result<Bytes> {
         let (id, start, len) = decode_message(request)?;
         let buffer =
             locked(&self.0).iter().filter_map(Weak::upgrade).find(|buffer| buffer.descriptor.id == id);

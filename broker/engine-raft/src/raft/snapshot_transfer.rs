@@ -93,7 +93,8 @@ impl Drop for SnapshotReceiveGuard<'_> {
 #[derive(Clone)]
 pub struct SnapshotRangeFetcher {
     pub(crate) link: Arc<OutboundPeerLink>,
-    pub(crate) from: BrokerId,
+    /// The broker that offered the snapshot.
+    pub from: BrokerId,
     pub(crate) group: u64,
     /// The replica that offered the snapshot; other replicas may have different segments.
     pub(crate) replica: u64,

@@ -48,7 +48,7 @@ pub use periodic_task::TaskInterval;
 pub use process_memory_limit::{MemoryLimit, default_replica_limit, memory_limit, memory_used};
 pub use random::Random;
 pub use remote_storage_tuning::RemoteStorageTuning;
-pub(crate) use simulation_event_reporter::ReplicaEventReporter;
+pub use simulation_event_reporter::ReplicaEventReporter;
 pub use simulation_event_reporter::{BrokerEventReporter, InternalBrokerEvent};
 pub use task_failures::{FailingTask, TaskFailures, TaskSubject};
 pub use task_scope::{SchedulingGate, TaskScope};

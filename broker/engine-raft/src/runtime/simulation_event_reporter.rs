@@ -194,7 +194,7 @@ impl BrokerEventReporter {
     }
 
     /// Reports an event. The event is constructed only if the probe has a listener.
-    pub(crate) fn emit(&self, event: impl FnOnce() -> InternalBrokerEvent) {
+    pub fn emit(&self, event: impl FnOnce() -> InternalBrokerEvent) {
         if let Some(listener) = &self.0 {
             listener(&event());
         }
@@ -211,7 +211,7 @@ impl BrokerEventReporter {
     }
 
     /// Returns a reporter that adds this replica's id to each event.
-    pub(crate) fn for_replica(&self, group: u64, replica: u64) -> ReplicaEventReporter {
+    pub fn for_replica(&self, group: u64, replica: u64) -> ReplicaEventReporter {
         ReplicaEventReporter { probe: self.clone(), replica: GroupReplicaId { group, replica } }
     }
 }
@@ -224,19 +224,19 @@ impl fmt::Debug for BrokerEventReporter {
 
 /// A probe that adds the replica to each event. Cheap to clone.
 #[derive(Debug, Clone)]
-pub(crate) struct ReplicaEventReporter {
+pub struct ReplicaEventReporter {
     probe: BrokerEventReporter,
     replica: GroupReplicaId,
 }
 
 impl ReplicaEventReporter {
     /// See [`BrokerEventReporter::is_enabled`].
-    pub(crate) fn is_enabled(&self) -> bool {
+    pub fn is_enabled(&self) -> bool {
         self.probe.is_enabled()
     }
 
     /// Like [`BrokerEventReporter::emit`], but passes this probe's replica to `event`.
-    pub(crate) fn emit(&self, event: impl FnOnce(GroupReplicaId) -> InternalBrokerEvent) {
+    pub fn emit(&self, event: impl FnOnce(GroupReplicaId) -> InternalBrokerEvent) {
         self.probe.emit(|| event(self.replica));
     }
 }

@@ -3,9 +3,9 @@
 use partition_log::{MAX_REMOTE_SEGMENTS, MAX_SMALL_SEGMENTS, PRODUCERS_MAX, ProducerKind};
 
 use super::replica::Replica;
-use crate::metadata::limits::{LimitUsage, RETRY_WINDOW_MS, StateLimit, limits};
+use crate::metadata::limits::{LimitUsage, RETRY_WINDOW_MS, StateLimit};
 
-limits! {
+engine_metadata::state_limits! {
     PRODUCERS: "partition_producers", PRODUCERS_MAX, "producers and idempotency keys in one partition",
         "reuse producers or add partitions, because a retry after an eviction writes duplicates";
     ABORTED_TRANSACTIONS: "partition_aborted_transactions", 4_000_000, "aborted transactions in one partition",

@@ -8,7 +8,7 @@ use super::Metadata;
 
 impl Metadata {
     /// Returns the files that were damaged.
-    pub(crate) async fn repair_files(&self) -> Result<Vec<PathBuf>, IdentityFileError> {
+    pub async fn repair_files(&self) -> Result<Vec<PathBuf>, IdentityFileError> {
         let core = &self.core;
         let shared = core.shared.clone();
         let mut repaired = core.env.io.run(move || shared.repair_snapshot_files()).await?;

@@ -64,8 +64,8 @@ struct TopologySnapshotPart {
 
 /// The metadata state, together with the Raft membership and the position of the last applied entry.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct AppliedMetadataState {
-    pub(crate) state: MetadataState,
+pub struct AppliedMetadataState {
+    pub state: MetadataState,
     pub(crate) last: Option<LogPosition>,
     pub(crate) membership: StoredMembership,
     pub(crate) terms: TermHistory,
@@ -88,7 +88,7 @@ impl AppliedMetadataState {
     ///
     /// # Errors
     /// If serde cannot serialize a value.
-    pub(crate) fn encode_snapshot(&self) -> Result<Vec<u8>, CodecError> {
+    pub fn encode_snapshot(&self) -> Result<Vec<u8>, CodecError> {
         let image = self.state.image();
         let last = self.last.unwrap_or_default();
         let mut partitions = Vec::with_capacity(image.groups.len());

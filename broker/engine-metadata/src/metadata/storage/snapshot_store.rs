@@ -58,7 +58,7 @@ pub struct EncodedMetadataSnapshot {
 
 /// Reads and writes the files in the snapshot directory.
 #[derive(Debug, Clone)]
-pub(crate) struct SnapshotStore {
+pub struct SnapshotStore {
     disk: Arc<dyn Disk>,
     io: BlockingIoRunner,
     dir: PathBuf,
@@ -67,13 +67,15 @@ pub(crate) struct SnapshotStore {
 }
 
 /// The newest valid snapshot on disk, in decoded and encoded form.
-pub(crate) struct NewestValidSnapshot {
-    pub(crate) applied: AppliedMetadataState,
+pub struct NewestValidSnapshot {
+    /// The decoded state.
+    pub applied: AppliedMetadataState,
     pub(crate) snapshot: EncodedMetadataSnapshot,
 }
 
 impl SnapshotStore {
-    pub(crate) fn new(disk: Arc<dyn Disk>, io: BlockingIoRunner, root: &Path) -> Self {
+    /// Creates the store of the data directory `root`.
+    pub fn new(disk: Arc<dyn Disk>, io: BlockingIoRunner, root: &Path) -> Self {
         Self { disk, io, dir: data_dir_layout::metadata_dir(root), retained: Arc::default() }
     }
 
@@ -81,7 +83,7 @@ impl SnapshotStore {
     ///
     /// # Errors
     /// [`SnapshotLoadError::AllCorrupt`] if files exist but none is usable.
-    pub(crate) fn load(&self) -> Result<Option<NewestValidSnapshot>, SnapshotLoadError> {
+    pub fn load(&self) -> Result<Option<NewestValidSnapshot>, SnapshotLoadError> {
         if self.disk.exists(&self.dir) {
             // A killed process may have left a directory entry that was never synced. Sync it now, because
             // the log will be purged up to the snapshot that is loaded here.
@@ -139,7 +141,8 @@ impl SnapshotStore {
         Ok((indexes.len() >= RETAINED_SNAPSHOTS).then(|| indexes.first().copied()).flatten())
     }
 
-    pub(crate) fn save_blocking(&self, index: u64, bytes: &[u8]) -> Result<(), SnapshotLoadError> {
+    /// Durably saves the snapshot at `index`, and removes the oldest ones.
+    pub fn save_blocking(&self, index: u64, bytes: &[u8]) -> Result<(), SnapshotLoadError> {
         let mut retained = locked_for_io(&self.retained);
         disk::create_dir_durably(self.disk.as_ref(), &self.dir, 1)?;
         framed_file::write_framed(self.disk.as_ref(), &self.file_path(index), MAGIC, VERSION, bytes)?;

@@ -1,7 +1,7 @@
 //! The table of topic settings. Parsing, defaults, feature level checks, OpenAPI and Kafka's config APIs read it.
 //!
 //! To add a setting, add a row with a `level` that no released broker supports. Then regenerate the lists in the
-//! manual, the console and the CLI with `ALTAIR_BLESS=1 cargo test -p engine --lib setting_table`.
+//! manual, the console and the CLI with `ALTAIR_BLESS=1 cargo test -p engine-metadata --lib setting_table`.
 //! Code reads the setting with [`effective_value`].
 //!
 //! The metadata state machine exempts the labels of all rows whose `storage` is not [`SettingStorage::Override`] from

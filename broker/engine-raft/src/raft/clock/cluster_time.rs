@@ -270,7 +270,7 @@ impl ClusterTime {
 
     /// Trusts the local clock, unless a time was restored. For a broker that bootstraps a cluster, which has no
     /// time yet. This overrides an adopted time, so that the first initial voter does not decide for all.
-    pub(crate) fn trust_local_clock(&self) {
+    pub fn trust_local_clock(&self) {
         let mut table = locked(&self.table);
         if !table.has_own_time {
             table.start_from(WallClockSample { ms: self.clock.now_ms(), at: Instant::now() });
@@ -296,7 +296,7 @@ impl ClusterTime {
     }
 
     /// Returns the time to persist, or `None` while the brokers do not agree on one.
-    pub(crate) fn for_storage(&self) -> Option<i64> {
+    pub fn for_storage(&self) -> Option<i64> {
         let reading = self.reading();
         matches!(reading.uncertainty, None | Some(ClockUncertainty::LocalSkew(_)))
             .then_some(reading.median.earlier)
@@ -317,7 +317,7 @@ impl ClusterTime {
 
     /// Like [`ClusterTime::now_ms`], but never before the trusted time. A record whose append time came from
     /// clocks that were all set back would expire as soon as they are corrected.
-    pub(crate) fn for_append(&self) -> i64 {
+    pub fn for_append(&self) -> i64 {
         let reading = self.reading();
         reading.median.later.max(reading.trusted_ms)
     }
@@ -380,7 +380,7 @@ impl ClusterTime {
 
     /// Records the clock from a peer's heartbeat payload. Older brokers send an empty payload, which is
     /// ignored.
-    pub(crate) fn observe(&self, broker: BrokerId, payload: &[u8]) {
+    pub fn observe(&self, broker: BrokerId, payload: &[u8]) {
         let Some((ms, [status, ..])) = payload.split_first_chunk::<8>() else { return };
         let sample = WallClockSample { ms: i64::from_le_bytes(*ms), at: Instant::now() };
         locked(&self.table).observe(broker, sample, OwnClockAssessment::from_byte(*status));

@@ -7,7 +7,7 @@ use bytes::{Buf, Bytes};
 use mutant::Mutant;
 
 /// The feature level from which heartbeats carry a [`PerformanceReport`].
-pub(crate) const DEMOTION_LEVEL: u32 = 15;
+pub const DEMOTION_LEVEL: u32 = 15;
 /// A broker is slower than an equally loaded peer if it takes this many times as long, plus a margin.
 const SLOWNESS_FACTOR: f64 = 3.0;
 /// Differences of latency below these margins are not worth a leader change. Links also queue behind appends.

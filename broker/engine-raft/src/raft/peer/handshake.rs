@@ -332,44 +332,47 @@ fn get_string(bytes: &mut &[u8]) -> Result<String, HelloDecodeError> {
     String::from_utf8(text.to_vec()).map_err(|_| HelloDecodeError::Malformed("string is not valid UTF-8"))
 }
 
+/// Returns a handshake with fixed values.
+#[cfg(any(test, feature = "testing"))]
+#[must_use]
+pub fn test_hello() -> Hello {
+    let identity = LocalIdentity {
+        broker_id: BrokerId(3),
+        directory_id: Uuid::from_u128(0x11),
+        cluster_id: Some(Uuid::from_u128(0x22)),
+        metadata_replica: ReplicaId(9),
+        listeners: [("grpc", "a:1"), ("http", "b:2"), ("k", "d:4")].into_iter().collect(),
+        peer_addr: "c:3".into(),
+        rack: String::new(),
+        version: "0.1".into(),
+        feature_level: 5,
+        cluster_name: "n".into(),
+        incarnations: StartHistory::new(7, [0xa, 0xb]).unwrap_or_default(),
+        low_on_disk: true,
+        rejects_writes: true,
+        disk_status: DiskStatus::Normal,
+        recovery_epoch: RecoveryEpoch { number: 2, token: 0xd },
+    };
+    let start = BrokerStart { number: 2, token: 0xc };
+    let receiver_incarnation = Some(RegisteredIncarnation { directory_id: Uuid::from_u128(0x33), start });
+    Hello {
+        identity,
+        identity_version: 0,
+        process_id: 0x0102,
+        receiver_incarnation,
+        recovered_lsn: None,
+        receiver_wal_end: None,
+    }
+}
+
 #[cfg(test)]
-pub(crate) mod tests {
+mod tests {
     use proptest::prelude::*;
 
     use super::{
         BrokerId, BrokerStart, Hello, HelloDecodeError, LocalIdentity, RecoveryEpoch, RegisteredIncarnation,
         ReplicaId, StartHistory, Uuid,
     };
-
-    pub(crate) fn hello() -> Hello {
-        let identity = LocalIdentity {
-            broker_id: BrokerId(3),
-            directory_id: Uuid::from_u128(0x11),
-            cluster_id: Some(Uuid::from_u128(0x22)),
-            metadata_replica: ReplicaId(9),
-            listeners: [("grpc", "a:1"), ("http", "b:2"), ("k", "d:4")].into_iter().collect(),
-            peer_addr: "c:3".into(),
-            rack: String::new(),
-            version: "0.1".into(),
-            feature_level: 5,
-            cluster_name: "n".into(),
-            incarnations: StartHistory::new(7, [0xa, 0xb]).unwrap(),
-            low_on_disk: true,
-            rejects_writes: true,
-            disk_status: super::DiskStatus::Normal,
-            recovery_epoch: RecoveryEpoch { number: 2, token: 0xd },
-        };
-        let start = BrokerStart { number: 2, token: 0xc };
-        let receiver_incarnation = Some(RegisteredIncarnation { directory_id: Uuid::from_u128(0x33), start });
-        Hello {
-            identity,
-            identity_version: 0,
-            process_id: 0x0102,
-            receiver_incarnation,
-            recovered_lsn: None,
-            receiver_wal_end: None,
-        }
-    }
 
     #[test]
     fn hello_encoding_matches_golden_bytes() {
@@ -388,12 +391,16 @@ pub(crate) mod tests {
             &[2, 0, 0, 0, 0, 0, 0, 0, 0xd, 0, 0, 0, 0, 0, 0, 0],
         ]
         .concat();
-        assert_eq!(hello().encode(), golden);
-        assert_eq!(Hello::decode(&golden), Ok(hello()));
+        assert_eq!(test_hello().encode(), golden);
+        assert_eq!(Hello::decode(&golden), Ok(test_hello()));
 
         let end = super::WitnessedWalEnd { directory_id: Uuid::from_u128(0x44), process_id: 5, lsn: 6 };
-        let with_wal_ends =
-            Hello { recovered_lsn: Some(4), identity_version: 3, receiver_wal_end: Some(end), ..hello() };
+        let with_wal_ends = Hello {
+            recovered_lsn: Some(4),
+            identity_version: 3,
+            receiver_wal_end: Some(end),
+            ..test_hello()
+        };
         let golden = [
             &golden[..],
             &4_u64.to_le_bytes(),
@@ -417,14 +424,14 @@ pub(crate) mod tests {
 
     #[test]
     fn version_mismatch_reports_the_peer_version() {
-        let mut bytes = hello().encode().to_vec();
+        let mut bytes = test_hello().encode().to_vec();
         bytes[4] = 7;
         assert_eq!(Hello::decode(&bytes), Err(HelloDecodeError::Version { peer_version: 7 }));
     }
 
     #[test]
     fn truncated_hello_decodes_only_if_it_ends_before_the_feature_level() {
-        let bytes = hello().encode();
+        let bytes = test_hello().encode();
         let valid_lens: Vec<usize> =
             (0..bytes.len()).filter(|len| Hello::decode(&bytes[..*len]).is_ok()).collect();
         let (recovery_epoch, rejects, listeners, low_disk, start, incarnations, name, feature_level) =

@@ -78,7 +78,7 @@ impl TrustedPeerAddresses {
 
 /// The proof that this broker runs on an old copy of its data directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum OldCopyEvidence {
+pub enum OldCopyEvidence {
     /// The directory lacks this registered incarnation.
     MissingStart(BrokerStart),
     /// The WAL lacks writes that the broker has announced or acknowledged to a peer.
@@ -90,7 +90,7 @@ pub type RegisteredIncarnations = BTreeMap<(BrokerId, Uuid), BrokerStart>;
 
 /// The registered incarnations that this broker knows about. Shared by all links.
 #[derive(Default)]
-pub(crate) struct KnownIncarnations {
+pub struct KnownIncarnations {
     registered: Mutex<RegisteredIncarnations>,
     /// Data directories of brokers that were removed from the cluster.
     removed: Mutex<BTreeSet<Uuid>>,
@@ -106,7 +106,7 @@ pub(crate) struct KnownIncarnations {
 impl KnownIncarnations {
     /// Adds registered incarnations. Newer ones that are already known are kept, because a metadata image may
     /// be older than the log.
-    pub(crate) fn add_registered(&self, incarnations: RegisteredIncarnations) {
+    pub fn add_registered(&self, incarnations: RegisteredIncarnations) {
         let mut changed = false;
         let mut registered = locked(&self.registered);
         for (directory, start) in incarnations {
@@ -123,7 +123,7 @@ impl KnownIncarnations {
     }
 
     /// Adds data directories of brokers that were removed from the cluster.
-    pub(crate) fn add_removed(&self, directories: impl Iterator<Item = Uuid>) {
+    pub fn add_removed(&self, directories: impl Iterator<Item = Uuid>) {
         let mut removed = locked(&self.removed);
         let before = removed.len();
         removed.extend(directories);
@@ -133,7 +133,7 @@ impl KnownIncarnations {
     }
 
     /// Sets the peers that are trusted to report that this broker's data is outdated.
-    pub(crate) fn set_trusted_peers(&self, trusted_peers: TrustedPeerAddresses) {
+    pub fn set_trusted_peers(&self, trusted_peers: TrustedPeerAddresses) {
         *locked(&self.trusted_peers) = trusted_peers;
     }
 
@@ -164,7 +164,7 @@ impl KnownIncarnations {
     }
 
     /// Records that this broker's own directory is an old copy.
-    pub(crate) fn mark_old_copy(&self, evidence: OldCopyEvidence) {
+    pub fn mark_old_copy(&self, evidence: OldCopyEvidence) {
         if self.old_copy.send_if_modified(|known| known.is_none() && known.replace(evidence).is_none()) {
             self.version.fetch_add(1, Ordering::Release);
         }
@@ -185,12 +185,12 @@ impl KnownIncarnations {
     }
 
     /// Subscribes to the discovery that this broker's own data directory is an old copy.
-    pub(crate) fn subscribe_old_copy(&self) -> watch::Receiver<Option<OldCopyEvidence>> {
+    pub fn subscribe_old_copy(&self) -> watch::Receiver<Option<OldCopyEvidence>> {
         self.old_copy.subscribe()
     }
 
     /// Subscribes to the discovery that the cluster is in a later recovery epoch than this broker.
-    pub(crate) fn subscribe_later_epoch(&self) -> watch::Receiver<Option<RecoveryEpoch>> {
+    pub fn subscribe_later_epoch(&self) -> watch::Receiver<Option<RecoveryEpoch>> {
         self.later_epoch.subscribe()
     }
 

@@ -143,13 +143,13 @@ impl Peers {
     }
 
     /// Detects a failure of the broker as quickly as that of a partner, for the next few seconds.
-    pub(crate) fn monitor_closely(&self, broker: BrokerId) {
+    pub fn monitor_closely(&self, broker: BrokerId) {
         self.0.failure_detector.monitor_closely(broker);
     }
 
     /// On the metadata leader, sends new entries without delay to a learner on which a request waits for them.
     /// `None` means all learners.
-    pub(crate) fn expedite_metadata(&self, broker: Option<BrokerId>) {
+    pub fn expedite_metadata(&self, broker: Option<BrokerId>) {
         self.0.expedite_metadata(broker);
     }
 
@@ -250,7 +250,7 @@ impl Peers {
 
     /// Returns true if this broker has withdrawn, or is demoted while the group has a majority in a better state.
     /// Without that majority, every write needs a slow broker anyway, and a transfer would only interrupt the writes.
-    pub(crate) fn should_give_up_leadership(&self, group: &super::RaftGroupStatus) -> bool {
+    pub fn should_give_up_leadership(&self, group: &super::RaftGroupStatus) -> bool {
         let voters = || group.members.iter().filter(|member| member.is_voter).map(|member| member.broker);
         match self.0.local_state() {
             ServiceState::Demoted => {
@@ -262,7 +262,7 @@ impl Peers {
 
     /// Returns true if a peer may get a leadership that this broker gives up. A slow leader is better than one that has
     /// withdrawn.
-    pub(crate) fn is_suitable_successor(&self, broker: BrokerId) -> bool {
+    pub fn is_suitable_successor(&self, broker: BrokerId) -> bool {
         match self.service_state(broker) {
             ServiceState::Demoted => !self.0.local_state().serves_clients(),
             state => state.serves_clients(),
@@ -271,7 +271,7 @@ impl Peers {
 
     /// Returns true if this broker has withdrawn, and a peer has links to more voters of the group. Even if that peer has
     /// withdrawn too, it can pass the leadership on to a broker that this one does not reach.
-    pub(crate) fn can_relay_leadership(&self, peer: BrokerId, group: &super::RaftGroupStatus) -> bool {
+    pub fn can_relay_leadership(&self, peer: BrokerId, group: &super::RaftGroupStatus) -> bool {
         let voters = || group.members.iter().filter(|member| member.is_voter).map(|member| member.broker);
         let unlinked = voters().filter(|voter| self.service_state(*voter) == ServiceState::Dead).count();
         !self.0.local_state().serves_clients()
@@ -281,7 +281,7 @@ impl Peers {
     }
 
     /// Returns true if a broker is dead, and not merely because its link works in only one direction.
-    pub(crate) fn is_gone(&self, broker: BrokerId) -> bool {
+    pub fn is_gone(&self, broker: BrokerId) -> bool {
         self.0.is_dead(broker) && !self.0.failure_detector.has_one_way_link(broker)
     }
 
@@ -300,7 +300,7 @@ impl Peers {
 
     /// Returns true if another broker is ready to get back the leadership of a group. After a demotion, that holds
     /// for a growing share of the groups.
-    pub(crate) fn accepts_leadership(&self, broker: BrokerId, group: RaftGroupId) -> bool {
+    pub fn accepts_leadership(&self, broker: BrokerId, group: RaftGroupId) -> bool {
         // The multiplier spreads consecutive IDs over all percentages.
         let percentile = group.0.wrapping_mul(61) % 100;
         !self.is_impaired(broker)
@@ -350,7 +350,7 @@ impl Peers {
     }
 
     /// Returns the known incarnations, which are used to detect outdated data directories.
-    pub(crate) fn incarnations(&self) -> &KnownIncarnations {
+    pub fn incarnations(&self) -> &KnownIncarnations {
         &self.0.incarnations
     }
 }

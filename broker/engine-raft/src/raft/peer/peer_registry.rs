@@ -45,7 +45,7 @@ pub trait PeerService: Send + Sync + 'static {
 }
 
 /// State shared by the inbound sessions, the Raft groups and the election scheduler.
-pub(crate) struct PeerTransportState {
+pub struct PeerTransportState {
     pub(crate) state: Arc<SharedPeerContext>,
     pub(crate) groups: RunningGroupTable,
     pub(crate) reserve_wal: ReserveWalSpaceFn,

@@ -38,9 +38,9 @@ use rejected_peers::RejectedPeers;
 const METADATA_WAIT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The feature level from which heartbeats state whether their sender accepts slow heartbeats.
-pub(crate) const SLOW_HEARTBEATS_LEVEL: u32 = 12;
+pub const SLOW_HEARTBEATS_LEVEL: u32 = 12;
 /// The feature level from which heartbeats carry the durable end of the sender's WAL, and announce conflicts.
-pub(crate) const LOST_DATA_DETECTION_LEVEL: u32 = 14;
+pub const LOST_DATA_DETECTION_LEVEL: u32 = 14;
 
 /// Session number of a broker's link to itself, which the failure detector never ends.
 const LOOPBACK_SESSION: u64 = 0;
@@ -84,12 +84,13 @@ pub struct PeerAddressAndDirectoryId {
     "the cluster is at feature level {required}, but broker {broker} supports only up to level {supported}: \
      upgrade broker {broker} to a newer version"
 )]
-pub(crate) struct UnsupportedFeatureLevel {
-    pub(crate) broker: BrokerId,
+pub struct UnsupportedFeatureLevel {
+    /// The broker that must be upgraded.
+    pub broker: BrokerId,
     /// Highest feature level that the broker supports.
-    pub(crate) supported: u32,
+    pub supported: u32,
     /// The cluster's feature level.
-    pub(crate) required: u32,
+    pub required: u32,
 }
 
 /// A broker and its data directory were permanently removed from the cluster.
@@ -98,10 +99,10 @@ pub(crate) struct UnsupportedFeatureLevel {
     "broker {0} was removed from the cluster permanently; it can rejoin as a new broker with an empty \
          data directory"
 )]
-pub(crate) struct BrokerRemovedError(pub(crate) BrokerId);
+pub struct BrokerRemovedError(pub BrokerId);
 
 /// State shared by the outbound links, the inbound sessions and the election scheduler.
-pub(crate) struct SharedPeerContext {
+pub struct SharedPeerContext {
     pub(crate) env: Env,
     pub(crate) tasks: TaskScope,
     pub(crate) config: PeerHeartbeatConfig,
@@ -114,7 +115,7 @@ pub(crate) struct SharedPeerContext {
     pub(crate) time: ClusterTime,
     pub(crate) incarnations: KnownIncarnations,
     pub(crate) wal_witness: WalWitness,
-    pub(crate) conflicts: LogConflicts,
+    pub conflicts: LogConflicts,
     pub(crate) performance: PerformanceTable,
     pub(crate) service: ServiceTable,
     /// The cluster's feature level, as far as this broker knows it.
@@ -177,7 +178,7 @@ impl SharedPeerContext {
 
     /// Builds this broker's handshake message. If the receiver's data directory is known, the message
     /// includes that directory's last registered incarnation and last announced WAL end.
-    pub(crate) fn hello_to(&self, directory: Option<(BrokerId, Uuid)>) -> Hello {
+    pub fn hello_to(&self, directory: Option<(BrokerId, Uuid)>) -> Hello {
         let (identity, identity_version) = self.versioned_identity();
         let receiver_incarnation = directory
             .and_then(|(broker, directory_id)| self.incarnations.last_incarnation(broker, directory_id));
@@ -211,7 +212,7 @@ impl SharedPeerContext {
     }
 
     /// Returns the broker's ID paired with its data directory ID from the metadata image.
-    pub(crate) fn directory_of(&self, broker: BrokerId) -> Option<(BrokerId, Uuid)> {
+    pub fn directory_of(&self, broker: BrokerId) -> Option<(BrokerId, Uuid)> {
         locked(&self.addresses).from_image.get(&broker).map(|peer| (broker, peer.directory_id))
     }
 

@@ -10,7 +10,7 @@ use super::state::WithdrawalCause;
 use crate::raft::peer::link_direction::BrokenDirections;
 
 /// The feature level from which heartbeats carry a [`LinkReport`], and brokers withdraw because of their links.
-pub(crate) const LINK_REPORTS_LEVEL: u32 = 16;
+pub const LINK_REPORTS_LEVEL: u32 = 16;
 
 /// A broker's view of the network. Integers are little-endian.
 ///

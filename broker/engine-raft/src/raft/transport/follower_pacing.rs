@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use wire::ids::BrokerId;
 
 /// The feature level from which a follower tells its leader that its WAL has a backlog.
-pub(crate) const FOLLOWER_PACING_LEVEL: u32 = 17;
+pub const FOLLOWER_PACING_LEVEL: u32 = 17;
 
 /// The partitions share this much debt equally. One that owes more than its part proposes no further entry.
 const TOTAL_DEBT_BYTES: u64 = 4 << 20;
@@ -29,7 +29,7 @@ const MAX_GROUP_SILENCE: Duration = Duration::from_secs(5);
 
 /// The debts of the groups that this broker leads.
 #[derive(Debug, Default)]
-pub(crate) struct FollowerPacing {
+pub struct FollowerPacing {
     table: Mutex<DebtTable>,
     /// Spares a cluster without saturated volumes the lock.
     has_debts: AtomicBool,
@@ -89,14 +89,14 @@ impl FollowerPacing {
         }
     }
 
-    pub(crate) fn record_proposal(&self, group: u64, bytes: usize) {
+    pub fn record_proposal(&self, group: u64, bytes: usize) {
         if let Some(mut table) = self.lock_if_in_use() {
             table.of_group(group).for_each(|debt| debt.bytes += bytes as u64);
         }
     }
 
     /// Returns `Pending` while the group owes too much. If the follower is silent, only another call ends the wait.
-    pub(crate) fn poll_room_for_proposal(&self, group: u64, context: &Context<'_>) -> Poll<()> {
+    pub fn poll_room_for_proposal(&self, group: u64, context: &Context<'_>) -> Poll<()> {
         let Some(mut table) = self.lock_if_in_use() else { return Poll::Ready(()) };
         let max_bytes = table.max_debt_bytes();
         let Some(debt) = table.of_group(group).find(|debt| debt.bytes > max_bytes) else {

@@ -45,15 +45,18 @@ const ENTRY_HEADER_LEN: usize = 21;
 
 /// The body of a RequestVote request.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct VoteRequestBody {
-    pub(crate) vote: Vote,
-    pub(crate) last_log_id: Option<LogId>,
-    pub(crate) leadership_transfer: bool,
+pub struct VoteRequestBody {
+    /// The candidate's vote for itself.
+    pub vote: Vote,
+    /// The end of the candidate's log.
+    pub last_log_id: Option<LogId>,
+    /// True if the voter should ignore the leader lease.
+    pub leadership_transfer: bool,
 }
 
 /// The body of a RequestVote response.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct VoteResponseBody {
+pub struct VoteResponseBody {
     pub(crate) vote: Vote,
     pub(crate) last_log_id: Option<LogId>,
     pub(crate) granted: bool,

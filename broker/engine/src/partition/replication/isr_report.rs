@@ -212,7 +212,7 @@ fn is_available(peers: &Peers, image: &MetadataImage, member: &RaftMember) -> bo
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::metadata::state::tests::{MetadataFixture, new_topic};
+    use crate::metadata::state::test_fixture::{MetadataFixture, new_topic};
 
     #[test]
     fn new_topic_invalidates_only_its_own_partitions() {

@@ -11,7 +11,7 @@ use super::lost_disk::is_fully_replicated;
 use super::stale_data_dir::copy_dir;
 use super::*;
 use crate::partition::replication::snapshot_install::find_divergence;
-use crate::raft::transport::raft_message_codec::VoteRequestBody;
+use crate::raft::VoteRequestBody;
 
 /// Three brokers whose partition has record 0, and a snapshot of the second broker's disk.
 struct ClusterWithSnapshot {

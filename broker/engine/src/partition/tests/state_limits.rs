@@ -196,7 +196,8 @@ async fn broker_joins_a_cluster_whose_metadata_exceeds_the_limits() {
     drop(applied);
 
     let mut brokers = start_all(&specs[..1]).await;
-    brokers[0].metadata.core.group.trigger().purge_log(index).await.unwrap();
+    let group = brokers[0].groups.running_group(wire::ids::RaftGroupId::METADATA).unwrap();
+    group.raft.trigger().purge_log(index).await.unwrap();
     wait_until("the log is purged", || brokers[0].metadata.status().unwrap().purged >= Some(index)).await;
     brokers.extend(start_all(&specs[1..2]).await);
     let metadata = &brokers[1].metadata;

@@ -88,7 +88,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn rejection_is_logged_immediately_and_then_rate_limited() {
-        let (rejections, hello) = (RejectedPeers::default(), crate::raft::hello());
+        let (rejections, hello) = (RejectedPeers::default(), crate::raft::test_hello());
         let [local_cluster, other_cluster] = [hello.cluster_id.unwrap(), Uuid::nil()];
         let mut logged = 0;
         for _ in 0..3_600 {
