@@ -3,12 +3,12 @@
 //! openraft polls watch channels more than a hundred times per entry, and nearly always finds them unchanged. A
 //! receiver therefore stays registered from one wait to the next, so that such a poll takes no lock.
 //!
-//! Wakers run while the channel is locked, so they must not use it. Waiting ignores tokio's cooperative budget, so a
+//! Wakers may run while the channel is locked, so they must not use it. Waiting ignores tokio's cooperative budget, so a
 //! waker is called only after a change.
 
 use std::future::poll_fn;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
 use std::task::{Context, Poll, Waker};
 
 use disk::locked;
@@ -49,8 +49,13 @@ impl<T> WatchedValue<T> {
     }
 }
 
-fn wake_all(waiters: &mut Vec<(u64, Waker)>) {
+/// The last waiter, usually the only one, is woken after the unlock. Its thread may preempt this one, and would then
+/// have to wait for the lock.
+fn wake_all(mut waiters: MutexGuard<'_, Vec<(u64, Waker)>>) {
+    let Some((_, last)) = waiters.pop() else { return };
     waiters.drain(..).for_each(|(_, waker)| waker.wake());
+    drop(waiters);
+    last.wake();
 }
 
 /// The sending half of a watch channel.
@@ -102,10 +107,10 @@ impl<T: OptionalSend + OptionalSync> WatchSender<RaftWatchChannel, T> for RaftWa
         if !modify(&mut value) {
             return false;
         }
-        let mut waiters = locked(&self.0.waiters);
+        let waiters = locked(&self.0.waiters);
         self.0.version.fetch_add(1, Ordering::SeqCst);
         drop(value);
-        wake_all(&mut waiters);
+        wake_all(waiters);
         true
     }
 
@@ -183,7 +188,7 @@ impl<T> Clone for RaftWatchSender<T> {
 impl<T> Drop for RaftWatchSender<T> {
     fn drop(&mut self) {
         if self.0.senders.fetch_sub(1, Ordering::SeqCst) == 1 {
-            wake_all(&mut locked(&self.0.waiters));
+            wake_all(locked(&self.0.waiters));
         }
     }
 }

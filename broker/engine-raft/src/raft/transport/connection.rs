@@ -45,6 +45,8 @@ const MAX_KEPT_BUFFER_BYTES: usize = 2 << 20;
 const MIN_READ_BYTES: usize = 16 << 10;
 /// A frame that takes longer than this to arrive reports its progress at this interval.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(50);
+/// If no other task used a yield to add a frame, this many single frames are sent without one.
+const SENDS_AFTER_USELESS_YIELD: u32 = 7;
 
 /// Identifies one of the two connections of a link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -305,11 +307,17 @@ impl FrameWriter {
 
     async fn send(&mut self, channel: &OutboundFrameQueue) -> io::Result<()> {
         let connection_id = channel.connection_id();
+        let mut sends_until_yield = 0;
         loop {
             // When one frame is sent, other tasks are often about to send more. Letting them run first allows
-            // one system call for all frames.
-            poll_fn(|cx| channel.poll_ready(connection_id, cx)).await;
-            tokio::task::yield_now().await;
+            // one system call for all frames, but the yield costs a system call too.
+            let queued_frames = poll_fn(|cx| channel.poll_ready(connection_id, cx)).await;
+            if sends_until_yield == 0 || queued_frames > 1 {
+                tokio::task::yield_now().await;
+                sends_until_yield = if channel.queued_frames() > 1 { 0 } else { SENDS_AFTER_USELESS_YIELD };
+            } else {
+                sends_until_yield -= 1;
+            }
             let Some(mut bytes) = poll_fn(|cx| channel.poll_next_chunk(connection_id, cx)).await else {
                 break;
             };

@@ -173,15 +173,19 @@ impl OutboundFrameQueue {
         }
     }
 
-    /// Returns `Ready` once [`OutboundFrameQueue::poll_next_chunk`] would, without taking any frames.
-    pub(crate) fn poll_ready(&self, connection_id: u64, cx: &mut Context<'_>) -> Poll<()> {
+    /// Returns `Ready` once [`OutboundFrameQueue::poll_next_chunk`] would, with the number of queued frames.
+    pub(crate) fn poll_ready(&self, connection_id: u64, cx: &mut Context<'_>) -> Poll<usize> {
         let mut state = locked(&self.0);
         let ended = !state.open || state.connection_id != connection_id;
         if ended || (state.handshake_done && state.queued_frames > 0) {
-            return Poll::Ready(());
+            return Poll::Ready(state.queued_frames);
         }
         state.waker = Some(cx.waker().clone());
         Poll::Pending
+    }
+
+    pub(crate) fn queued_frames(&self) -> usize {
+        locked(&self.0).queued_frames
     }
 
     /// Takes the next bytes to write, highest priority first. Yields `None` if the channel is closed or
