@@ -10,6 +10,7 @@ mod error_report;
 mod health_probe;
 mod reexec;
 mod serve;
+mod spare_workers;
 
 use std::ffi::OsString;
 use std::process::ExitCode;

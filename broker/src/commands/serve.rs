@@ -24,6 +24,7 @@ use super::allocator;
 use super::config_args::ConfigArgs;
 use super::error_report::print_error;
 use super::reexec::reexec;
+use super::spare_workers::SpareWorkers;
 
 /// Timeout for a graceful shutdown. It is shorter than the 30 s grace period that containers get.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(20);
@@ -73,7 +74,9 @@ pub(crate) fn run(args: &ServeArgs) -> anyhow::Result<ExitCode> {
     let threads = usize::try_from(config.node.worker_threads).context("node.worker_threads")?;
     let keep_alive =
         if allocator::has_low_memory() { LOW_MEMORY_THREAD_KEEP_ALIVE } else { BLOCKING_THREAD_KEEP_ALIVE };
-    let runtime = tokio::runtime::Builder::new_multi_thread()
+    let mut builder = tokio::runtime::Builder::new_multi_thread();
+    SpareWorkers::install(&mut builder, threads).context("starting the runtime")?;
+    let runtime = builder
         .worker_threads(threads)
         .max_blocking_threads(
             BLOCKING_POOL_MIN.max(threads * BLOCKING_THREADS_PER_WORKER) + DiskScheduler::MAX_THREADS,
