@@ -127,7 +127,6 @@ const ALLOWED_CRATE_DEPS: &[(&str, &str, &[&str])] = &[
     ("mirror", "broker/mirror", &["mutant", "api", "client", "disk", "engine", "wire"]),
     ("kafka-source", "broker/kafka-source", &["engine", "kafka-server", "mirror", "outbound-http", "wire"]),
     ("text-frontend", "broker/examples/text-frontend", &["api", "engine", "wire"]),
-    ("raft-floor", "cluster-test/raft-floor", &["raft-store"]),
     ("local-cluster", "broker/local", &["client", "resources", "wire"]),
     (
         "broker",
@@ -271,7 +270,6 @@ const RESTRICTED_CRATES: &[(&str, &[&str])] = &[
             "broker/engine-metadata/src/metadata/",
             "broker/engine/src/partition/",
             "broker/engine-raft/src/runtime/",
-            "cluster-test/raft-floor/",
             // Looks for the crate name in profiles.
             "cluster-test/src/bin/perf/counts/callgrind.rs",
             // Uses the crate name as a log filter target.

@@ -152,7 +152,17 @@ impl RaftGroups {
     /// [`RaftGroupError::AlreadyOpen`] if the group is already running, [`RaftGroupError::Wal`] if the WAL has no
     /// usable log for this replica, or [`RaftGroupError::Stopped`] if openraft cannot start from the stored
     /// state.
-    pub async fn open(
+    pub fn open(
+        &self,
+        spec: OpenGroupSpec,
+        state_machine: BoxedStateMachine,
+        snapshots: Arc<dyn SnapshotExchange>,
+    ) -> BoxFuture<'_, Result<RaftHandle, RaftGroupError>> {
+        // Every crate that awaited an unboxed future would instantiate all of openraft.
+        Box::pin(self.open_unboxed(spec, state_machine, snapshots))
+    }
+
+    async fn open_unboxed(
         &self,
         spec: OpenGroupSpec,
         mut state_machine: BoxedStateMachine,

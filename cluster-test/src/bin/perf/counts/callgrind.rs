@@ -1,6 +1,5 @@
 //! Counts instructions and function calls with Valgrind's callgrind. All counts but the total need symbols.
 
-use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
@@ -56,12 +55,6 @@ impl Callgrind {
         let result = work()?;
         send("dump")?;
         Ok((result, self.take_counts()?))
-    }
-
-    /// Runs a program to its end.
-    pub(super) fn count_program(&self, program: &Path, args: &[String]) -> Result<Measurements> {
-        run(Command::new("env").args(self.command()).arg(program).args(args))?;
-        self.take_counts()
     }
 
     fn take_counts(&self) -> Result<Measurements> {

@@ -4,6 +4,8 @@
 
 mod callgrind;
 mod kernel_events;
+mod minimal_cluster;
+mod scheduler_statistics;
 mod slow_clock;
 
 use std::path::{Path, PathBuf};
@@ -13,6 +15,7 @@ use anyhow::{Context, Result, ensure};
 use cluster_test::harness::{TestCluster, altair};
 
 use self::callgrind::Callgrind;
+use self::scheduler_statistics::{CPU_TIME, WAKEUPS};
 use self::slow_clock::{SLOWDOWN, SlowClock};
 use super::benchmark_framework::{ALTAIR, Benchmark, FSYNC_ALL, Measurements, SystemUnderTest};
 use super::kafka_comparison::cluster::BenchmarkCluster;
@@ -54,11 +57,12 @@ const MAX_INCREASE: f64 = 1.1;
 /// A much lower count is either a gain that must be recorded above, or a measurement that misses something.
 const MAX_DECREASE: f64 = 0.8;
 
-const FLOOR: &str = "openraft alone";
+/// The target for one sender that waits for each write.
+const MAX_WAKEUPS: f64 = 20.0;
+
+const MINIMUM: &str = "minimal program";
 const PARTITIONS: u32 = 96;
 const RECORDS_PER_SECOND: u32 = 2_000;
-/// The number of entries that [`RECORDS_PER_SECOND`] keeps in flight in a cluster.
-const FLOOR_IN_FLIGHT: u32 = 20;
 const SHORT_LOAD: Duration = Duration::from_secs(1);
 
 pub(super) fn benchmarks(duration: Duration, baseline: Option<&Path>) -> Vec<Benchmark> {
@@ -74,6 +78,7 @@ pub(super) fn benchmarks(duration: Duration, baseline: Option<&Path>) -> Vec<Ben
         Benchmark::new(name, description, binaries.iter().cloned().map(system).collect(), rows.into())
     };
     vec![
+        wakeups(&binaries, duration),
         native(
             "one-sender",
             "kernel events per record of one sender that waits",
@@ -85,9 +90,31 @@ pub(super) fn benchmarks(duration: Duration, baseline: Option<&Path>) -> Vec<Ben
             "kernel events per record, 50 producers, 96 partitions, 2,000 records/s",
             "-partitions 96 -producers 50 -rate 2000 -linger 1ms",
         ),
-        with_floor(instructions(&SINGLE_RECORDS, &binaries)),
+        instructions(&SINGLE_RECORDS, &binaries),
         instructions(&LZ4_BATCHES, &binaries),
     ]
+}
+
+fn wakeups(binaries: &[(&'static str, PathBuf)], duration: Duration) -> Benchmark {
+    let system = |(name, binary): (_, PathBuf)| {
+        SystemUnderTest::new(name, FSYNC_ALL, move || count_wakeups(binary.clone(), duration))
+    };
+    let minimum = SystemUnderTest::new(MINIMUM, FSYNC_ALL, move || {
+        std::future::ready(per_record(duration, minimal_cluster::write_for))
+    });
+    let systems = binaries.iter().cloned().map(system).chain([minimum]).collect();
+    let mut rows = vec![WAKEUPS.at_most(MAX_WAKEUPS)];
+    rows.extend(
+        [MINIMUM, BASELINE]
+            .into_iter()
+            .flat_map(|other| [WAKEUPS, CPU_TIME].map(|row| row.relative_to(other))),
+    );
+    Benchmark::new(
+        "wake-ups",
+        "thread wake-ups and CPU time per record of one sender that waits",
+        systems,
+        rows,
+    )
 }
 
 fn instructions(load: &'static CountedLoad, binaries: &[(&'static str, PathBuf)]) -> Benchmark {
@@ -106,11 +133,12 @@ fn instructions(load: &'static CountedLoad, binaries: &[(&'static str, PathBuf)]
     Benchmark { runs: Some(1), ..Benchmark::new(load.name, load.description, systems, rows) }
 }
 
-fn with_floor(mut benchmark: Benchmark) -> Benchmark {
-    benchmark.systems.push(SystemUnderTest::new(FLOOR, "none", || std::future::ready(count_floor())));
-    // Without a baseline, its rows are omitted if earlier rows have the same values.
-    benchmark.rows.splice(..0, callgrind::ROWS.map(|row| row.relative_to(FLOOR)));
-    benchmark
+async fn count_wakeups(binary: PathBuf, duration: Duration) -> Result<Measurements> {
+    let cluster = TestCluster::start_binary(&binary, 3).await?;
+    let pids: Vec<_> = cluster.pids().collect();
+    let cluster = BenchmarkCluster::Altair(Box::new(cluster));
+    let flags = format!("-partitions 1 -in-flight 1 -size {}", minimal_cluster::RECORD_BYTES);
+    per_record(duration, |duration| scheduler_statistics::count(&pids, || write(&cluster, &flags, duration)))
 }
 
 async fn count_kernel_events(binary: PathBuf, flags: &str, duration: Duration) -> Result<Measurements> {
@@ -134,15 +162,6 @@ async fn count_instructions(load: &CountedLoad, binary: PathBuf) -> Result<Measu
     // The long load is longer by one second of the brokers' time, which is the period of most of their tasks.
     per_record(Duration::from_secs(SLOWDOWN.into()), |duration| {
         callgrind.count_running(&pids, || write(&cluster, &flags, duration))
-    })
-}
-
-fn count_floor() -> Result<Measurements> {
-    let (callgrind, program) = (Callgrind::new()?, altair().with_file_name("raft-floor"));
-    per_record(Duration::from_secs(1), |duration| {
-        let entries = duration.as_secs() * u64::from(RECORDS_PER_SECOND);
-        let args = [PARTITIONS.into(), FLOOR_IN_FLIGHT.into(), entries].map(|number| number.to_string());
-        Ok((entries as f64, callgrind.count_program(&program, &args)?))
     })
 }
 
