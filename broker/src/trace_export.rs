@@ -17,6 +17,7 @@ use prost::Message as _;
 use push::parse_retry_after;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
+use wire::collect_map::CollectMap;
 
 use crate::config::TelemetryConfig;
 use crate::http_client::{HttpClient, HttpClientError, REQUEST_TIMEOUT, is_http_url, redact};
@@ -154,7 +155,7 @@ impl CollectorConfig {
         let mut resource: BTreeMap<String, String> =
             parse_pairs(&non_empty_var("OTEL_RESOURCE_ATTRIBUTES").unwrap_or_default())
                 .map(|(key, value)| (key.to_owned(), String::from_utf8_lossy(&value).into_owned()))
-                .collect();
+                .collect_map();
         resource.extend(
             non_empty_var("OTEL_SERVICE_NAME")
                 .map(|service| (semantic_conventions::SERVICE.to_owned(), service)),

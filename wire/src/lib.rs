@@ -5,6 +5,8 @@ pub mod api_error;
 #[cfg(feature = "grpc")]
 pub mod codec;
 #[doc(hidden)]
+pub mod collect_map;
+#[doc(hidden)]
 pub mod delivery_rate;
 pub mod error_code;
 #[cfg(feature = "grpc")]

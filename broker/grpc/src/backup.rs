@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use engine::partition::run_blocking_in_place;
 use wire::api_error::ApiError;
+use wire::collect_map::CollectMap;
 use wire::ids::{Offset, PartitionIndex};
 use wire::pb;
 use wire::pb::backup_server::Backup;
@@ -62,12 +63,12 @@ calls! {
     export_users(pb::ExportUsersRequest { known_version }) -> pb::ExportUsersResponse within READ_TIMEOUT {
         let UserExport { version, entries, origins, cluster_id, upstream_cluster } =
             api.access.export_users(&context, known_version).await?;
-        let entries = entries.into_iter().map(|(path, text)| (path, text.0)).collect();
+        let entries = entries.into_iter().map(|(path, text)| (path, text.0)).collect_map();
         pb::ExportUsersResponse { version, entries, origins, cluster_id, upstream_cluster }
     }
     import_users(pb::ImportUsersRequest { entries, overwrite, dry_run })
         -> pb::ImportUsersResponse within WRITE_TIMEOUT {
-        let entries = entries.into_iter().map(|(path, text)| (path, SecretText(text))).collect();
+        let entries = entries.into_iter().map(|(path, text)| (path, SecretText(text))).collect_map();
         let request = ImportUsersRequest { entries, overwrite, dry_run };
         let UserImportResult { imported, skipped } = api.access.import_users(&context, request).await?;
         pb::ImportUsersResponse { imported, skipped }

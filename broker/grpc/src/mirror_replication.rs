@@ -7,6 +7,7 @@ use api::{
     SealTopicsRequest, SourceTopic, TopicRole,
 };
 use wire::api_error::ApiError;
+use wire::collect_map::CollectMap;
 use wire::pb;
 use wire::pb::mirror_replication_server::MirrorReplication;
 
@@ -39,7 +40,7 @@ calls! {
         let topics = ends.into_iter().map(|(id, ends)| {
             (id.to_string(), pb::SealedEndOffsets { offsets: ends.into_iter().map(|end| end.0).collect() })
         });
-        pb::SwitchoverSealResponse { topics: topics.collect() }
+        pb::SwitchoverSealResponse { topics: topics.collect_map() }
     }
     cancel_seal(pb::SwitchoverSealRequest as request) -> pb::CancelSealResponse within DEFAULT_METADATA_TIMEOUT {
         let seal = seal_from_proto(&request)?;
@@ -58,7 +59,7 @@ fn topic_to_proto(SourceTopic { topic, role, origin, partitions }: SourceTopic) 
         topic: Some(topics::topic((&*topic).into())),
         upstream_clusters: upstream.cloned().collect(),
         origin_topic_id: origin.as_ref().map(|origin| origin.topic.to_string()).unwrap_or_default(),
-        copied_ends: ends.collect(),
+        copied_ends: ends.collect_map(),
         sealed: Some(role == TopicRole::Sealed),
     }
 }

@@ -8,6 +8,7 @@ use futures::Stream;
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 use wire::api_error::ApiError;
+use wire::collect_map::CollectMap;
 use wire::ids::Offset;
 use wire::pb;
 use wire::pb::queues_server::Queues;
@@ -293,7 +294,7 @@ impl LeasedRecordStream {
             let status = result.ok()?;
             Some((format!("{topic}/{}", partition.0), status.floor))
         };
-        partitions.into_iter().filter_map(floor).collect()
+        partitions.into_iter().filter_map(floor).collect_map()
     }
 }
 

@@ -6,6 +6,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use mirror::{SourceMetadata, SourceTopic};
 use uuid::Uuid;
+use wire::collect_map::CollectMap;
 use wire::ids::TopicPartition;
 
 use kafka_server::apis::metadata;
@@ -37,7 +38,7 @@ pub(super) fn broker_addresses(response: &metadata::Response) -> BTreeMap<i32, S
         .brokers
         .iter()
         .map(|broker| (broker.node_id, format_address(&broker.host, broker.port)))
-        .collect()
+        .collect_map()
 }
 
 /// Extracts the topics that are not internal, and their leader epochs.

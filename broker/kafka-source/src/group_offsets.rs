@@ -7,6 +7,7 @@ use futures::StreamExt;
 use futures::future::try_join_all;
 use mirror::{GroupOffsetQuery, SourceGroup, SourceGroupOffset};
 use wire::api_error::ApiError;
+use wire::collect_map::CollectMap;
 use wire::error_code::ErrorCode;
 
 use super::cluster_metadata::{broker_addresses, format_address};
@@ -78,7 +79,7 @@ pub(super) async fn read_group_offsets(
     // Two brokers can list a group while its coordinator changes.
     let groups =
         try_join_all(reads).await?.into_iter().flatten().map(|group| (group.group_id.clone(), group));
-    Ok(groups.collect::<BTreeMap<_, _>>().into_values().collect())
+    Ok(groups.collect_map().into_values().collect())
 }
 
 /// Reads the groups that one broker lists, which are normally those that it coordinates.
@@ -155,7 +156,7 @@ async fn fetch_offsets(
     if groups.is_empty() {
         groups.push(GroupResponse { group_id: request.group_id, topics, error_code });
     }
-    Ok(groups.into_iter().map(|group| (group.group_id.clone(), group)).collect())
+    Ok(groups.into_iter().map(|group| (group.group_id.clone(), group)).collect_map())
 }
 
 async fn locate_coordinator(pool: &ConnectionPool, broker: &str, group_id: &str) -> Result<String, ApiError> {

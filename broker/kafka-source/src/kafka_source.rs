@@ -1,6 +1,6 @@
 //! [`KafkaSource`], which implements the mirror's [`Source`] with Kafka requests.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use engine::runtime::Env;
@@ -10,6 +10,7 @@ use mirror::{
     SourceResult, SourceTopicSettings,
 };
 use wire::api_error::ApiError;
+use wire::collect_map::CollectMap;
 use wire::error_code::ErrorCode;
 
 use super::cluster_metadata::{LeaderEpochs, broker_addresses, convert_metadata};
@@ -115,8 +116,7 @@ impl KafkaSource {
             });
             let request = describe_configs::Request { resources: resources.collect(), ..Default::default() };
             let response = self.call_any(&request).await?;
-            let results: BTreeMap<_, _> =
-                response.results.iter().map(|result| (&result.resource_name, result)).collect();
+            let results = response.results.iter().map(|result| (&result.resource_name, result)).collect_map();
             for topic in chunk {
                 let action = || format!("read the configs of topic {topic:?}");
                 let result = results.get(topic).ok_or_else(|| {

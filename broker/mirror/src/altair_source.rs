@@ -14,6 +14,7 @@ use futures::future::{BoxFuture, join_all, try_join};
 use tokio::io::AsyncReadExt as _;
 use tokio::time::timeout;
 use wire::api_error::ApiError;
+use wire::collect_map::CollectMap;
 use wire::error_code::ErrorCode;
 use wire::ids::{PartitionIndex, TopicPartition};
 use wire::pb;
@@ -156,13 +157,13 @@ impl Source for AltairSource {
         Box::pin(async move {
             let pb::DescribeSourceResponse { cluster_id, brokers, topics, .. } = self.describe(false).await?;
             let addresses: BTreeMap<u32, String> =
-                brokers.into_iter().map(|broker| (broker.id, broker.grpc_address)).collect();
+                brokers.into_iter().map(|broker| (broker.id, broker.grpc_address)).collect_map();
             let topics = topics.into_iter().filter_map(|listed| listed.topic).map(|topic| {
                 let leaders =
                     topic.partitions.iter().map(|partition| addresses.get(&partition.leader?).cloned());
                 (topic.name, SourceTopic { id: topic.topic_id, leaders: leaders.collect() })
             });
-            Ok(SourceMetadata { cluster_id, topics: topics.collect() })
+            Ok(SourceMetadata { cluster_id, topics: topics.collect_map() })
         })
     }
 

@@ -13,6 +13,7 @@ use futures::{FutureExt as _, StreamExt as _};
 use mutant::Mutant;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 use wire::api_error::ApiError;
+use wire::collect_map::CollectMap;
 use wire::error_code::ErrorCode;
 use wire::ids::{Offset, TopicIdPartition};
 use wire::record::{BatchHeader, RecordError, dense, records_in, retain_records, split_batches};
@@ -92,7 +93,7 @@ pub(crate) async fn watch_tombstone_retention(context: &MirrorContext) {
             let retentions = ids.into_iter().zip(described).filter_map(|(id, topic)| {
                 Some((id, topic.settings.get(DELETE_RETENTION_MS)?.parse::<u64>().ok()?))
             });
-            context.progress.tombstone_retention().record(&retentions.collect(), now_ms);
+            context.progress.tombstone_retention().record(&retentions.collect_map(), now_ms);
         }
         sleep(SETTINGS_POLL_INTERVAL).await;
     }

@@ -12,6 +12,7 @@ use engine::metadata::feature_level;
 use engine::queue::{QueueId, QueueOrigin};
 use futures::TryFutureExt as _;
 use wire::api_error::ApiError;
+use wire::collect_map::CollectMap;
 use wire::error_code::ErrorCode;
 use wire::ids::{GroupId, PartitionIndex, TopicPartition};
 use wire::pb;
@@ -57,7 +58,7 @@ pub(crate) async fn sync(
     }
     queues.retain(|queue| owned.contains_key(&queue.name));
     queues.sort_by(|a, b| a.name.cmp(&b.name));
-    *copied = owned.keys().map(|name| (name.clone(), copied.remove(name).flatten())).collect();
+    *copied = owned.keys().map(|name| (name.clone(), copied.remove(name).flatten())).collect_map();
     // A queue whose topics are all stopped is no longer copied, but a failover must still resume it.
     for (name, resumes) in &mirror.queues {
         let local = image.queues.get(&GroupId(name.clone()));
@@ -190,8 +191,11 @@ async fn copy_progress(
     let (origin, deadline) =
         (origin_from_proto(context, queue, &source, states), context.local_request()?.deadline);
     context.api.queues.set_queue_origin(name.to_owned(), origin, deadline).await?;
-    let mut local: BTreeMap<_, _> =
-        local.into_iter().flatten().map(|progress| (progress.topic_partition.clone(), progress)).collect();
+    let mut local = local
+        .into_iter()
+        .flatten()
+        .map(|progress| (progress.topic_partition.clone(), progress))
+        .collect_map();
     let mut requests = Vec::new();
     for progress in source.partitions {
         let topic_partition =

@@ -13,6 +13,7 @@ use futures::FutureExt as _;
 use futures::future::{AbortHandle, BoxFuture, abortable, join, join5, try_join_all};
 use tokio::time::{Instant, timeout_at};
 use wire::api_error::ApiError;
+use wire::collect_map::CollectMap;
 use wire::error_code::ErrorCode;
 
 use crate::context::{MirrorContext, SourceClient, call_source};
@@ -172,7 +173,7 @@ impl Supervisor {
             }
         }
         let topics = metadata.topics.into_keys().filter(|name| spec.covers(name)).collect();
-        let origins = origins.into_iter().filter_map(source_listing::summarize).collect();
+        let origins = origins.into_iter().filter_map(source_listing::summarize).collect_map();
         Ok(SourceCheck { cluster_id: metadata.cluster_id, topics, origins })
     }
 

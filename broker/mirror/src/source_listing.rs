@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use api::{SourceListing, SourceTopicSummary};
 use tokio::time::sleep;
+use wire::collect_map::CollectMap;
 use wire::pb;
 
 use crate::context::{MirrorContext, POLL_INTERVAL, call_source};
@@ -36,12 +37,12 @@ async fn list(context: &MirrorContext) -> Option<SourceListing> {
         let topics = topics.filter(|(name, _)| context.spec.covers(name)).map(|(name, topic)| {
             (name, SourceTopicSummary { id: topic.id, partitions: topic.leaders.len(), ..Default::default() })
         });
-        return Some(SourceListing { topics: topics.collect(), restricted_patterns: Vec::new() });
+        return Some(SourceListing { topics: topics.collect_map(), restricted_patterns: Vec::new() });
     };
     let described = call_source(altair.describe(false)).await.ok()?;
     let topics = described.topics.into_iter().filter_map(summarize);
     let listing =
-        SourceListing { topics: topics.collect(), restricted_patterns: described.restricted_patterns };
+        SourceListing { topics: topics.collect_map(), restricted_patterns: described.restricted_patterns };
     (described.cluster_id == context.source_cluster).then_some(listing)
 }
 
@@ -53,7 +54,7 @@ pub(crate) fn summarize(info: pb::SourceTopicInfo) -> Option<(String, SourceTopi
         partitions: topic.partitions.len(),
         is_sealed,
         origin_topic_id: info.origin_topic_id,
-        copied_ends: info.copied_ends.into_iter().collect(),
+        copied_ends: info.copied_ends.into_iter().collect_map(),
     };
     Some((topic.name, summary))
 }

@@ -14,6 +14,7 @@ use mutant::Mutant;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 use wire::api_error::ApiError;
+use wire::collect_map::CollectMap;
 use wire::error_code::ErrorCode;
 use wire::ids::{PartitionIndex, TopicPartition};
 use wire::pb;
@@ -262,7 +263,7 @@ impl Switchover<'_> {
                 requests.push(fetch.map_ok(|(fetched, _)| (partition, fetched.end_offset)));
             }
         }
-        Ok(try_join_all(requests).await?.into_iter().collect())
+        Ok(try_join_all(requests).await?.into_iter().collect_map())
     }
 
     async fn wait_until_quiet(&self, topics: &[CopiedTopic]) -> Result<EndOffsets, ApiError> {

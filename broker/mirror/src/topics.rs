@@ -16,6 +16,7 @@ use engine::metadata::topic::setting_table::{CLEANUP_POLICY, RETENTION_BYTES, RE
 use futures::FutureExt as _;
 use mutant::Mutant;
 use wire::api_error::ApiError;
+use wire::collect_map::CollectMap;
 use wire::error_code::ErrorCode;
 use wire::ids::TopicId;
 use wire::pb;
@@ -158,7 +159,7 @@ async fn list_origins(
         .topics
         .into_iter()
         .filter_map(|info| Some((info.topic.as_ref()?.name.clone(), info)))
-        .collect())
+        .collect_map())
 }
 
 /// A topic that the source lists and the mirror covers.
@@ -276,7 +277,7 @@ impl ListedTopic<'_> {
         let labels = &self.settings.labels;
         let changed =
             labels.keys().chain(local.labels.keys()).filter(|key| labels.get(*key) != local.labels.get(*key));
-        request.labels = changed.map(|key| (key.clone(), labels.get(key).cloned())).collect();
+        request.labels = changed.map(|key| (key.clone(), labels.get(key).cloned())).collect_map();
         request.labels.retain(|label, _| !is_tiering_label(label));
         if request.partitions == 0 && request.set.is_empty() && request.labels.is_empty() {
             return Ok(());

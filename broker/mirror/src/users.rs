@@ -4,6 +4,7 @@ use api::{SecretText, UserExport};
 use client::{Client, ClientError};
 use futures::TryFutureExt as _;
 use wire::api_error::ApiError;
+use wire::collect_map::CollectMap;
 use wire::error_code::ErrorCode;
 use wire::pb;
 
@@ -52,7 +53,7 @@ pub(crate) async fn read(
     let call = security.export_users(pb::ExportUsersRequest { known_version }).map_err(ClientError::into_api);
     let pb::ExportUsersResponse { version, entries, origins, cluster_id, upstream_cluster } =
         call_source(call).await.map_err(|error| prefix_error("users", error))?;
-    let entries = entries.into_iter().map(|(path, text)| (path, SecretText(text))).collect();
+    let entries = entries.into_iter().map(|(path, text)| (path, SecretText(text))).collect_map();
     let export = UserExport { version, entries, origins, cluster_id, upstream_cluster };
     if export.upstream_clusters().any(|id| id == local_cluster) {
         let message = "cannot copy users: the source cluster copies its users from this cluster";

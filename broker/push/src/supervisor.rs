@@ -12,6 +12,7 @@ use futures::future::BoxFuture;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use wire::api_error::ApiError;
+use wire::collect_map::CollectMap;
 use wire::error_code::ErrorCode;
 
 use super::delivery::SharedPushWorkerState;
@@ -100,7 +101,7 @@ pub(crate) async fn supervise(registry: Arc<EndpointRegistry>, context: Arc<Shar
     let mut workers: BTreeMap<QueueId, watch::Sender<Arc<QueueDefinition>>> = BTreeMap::new();
     loop {
         let push_queues: BTreeMap<QueueId, Arc<QueueDefinition>> =
-            queues.borrow_and_update().iter().map(|queue| (queue.id, queue.clone())).collect();
+            queues.borrow_and_update().iter().map(|queue| (queue.id, queue.clone())).collect_map();
         workers.retain(|id, _| push_queues.contains_key(id));
         registry.endpoints().retain(|id, _| push_queues.contains_key(id));
         for (id, queue) in push_queues {

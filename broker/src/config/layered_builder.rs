@@ -9,6 +9,7 @@ use std::path::Path;
 
 use settings::setting_types::{MillisSetting, SettingType as _};
 use settings::{ConfigSection, PositionedMapEntry, RawConfigValue};
+use wire::collect_map::CollectMap;
 
 use super::error::{ConfigOrigin, ConfigProblem};
 
@@ -53,7 +54,7 @@ pub(super) struct LayerOriginsAndProblems {
 impl<'a> LayeredConfigBuilder<'a> {
     pub(super) fn new(sections: Vec<&'a mut dyn ConfigSection>, env: &'a BTreeMap<String, String>) -> Self {
         let keys = sections.iter().flat_map(|section| section.keys());
-        let keys = keys.map(|key| (key.path, key.is_secret)).collect();
+        let keys = keys.map(|key| (key.path, key.is_secret)).collect_map();
         Self { sections, keys, env, secrets: BTreeMap::new(), outcome: LayerOriginsAndProblems::default() }
     }
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use client::{Client, ClientError};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use wire::api_error::ApiError;
+use wire::collect_map::CollectMap;
 use wire::error_code::ErrorCode;
 use wire::limits::OFFSET_GAP_MIN;
 use wire::pb;
@@ -326,7 +327,7 @@ fn to_topic_backup(mut topic: pb::TopicInfo, partitions: Vec<PartitionBackup>) -
         replication_factor: topic.replication_factor,
         config: topic.config,
         overridden: topic.overridden,
-        labels: topic.labels.into_iter().collect(),
+        labels: topic.labels.into_iter().collect_map(),
         protected: topic.protected,
         partitions,
         crons: Vec::new(),

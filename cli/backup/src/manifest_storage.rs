@@ -7,6 +7,7 @@ use bytes::Bytes;
 use encryption::sealed;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use wire::api_error::ApiError;
+use wire::collect_map::CollectMap;
 use wire::error_code::ErrorCode;
 use wire::place::time_text;
 
@@ -123,7 +124,8 @@ pub(crate) async fn find_bad_file(
         }
     }
     let existing = store.list_files(topic_dir).await?;
-    let existing: BTreeMap<String, u64> = existing.into_iter().map(|file| (file.name, file.bytes)).collect();
+    let existing: BTreeMap<String, u64> =
+        existing.into_iter().map(|file| (file.name, file.bytes)).collect_map();
     let needed = (0..).zip(&topic.partitions).flat_map(|(index, partition)| {
         partition.files.iter().map(move |file| (file_naming::record_file_name(index, file), file.bytes))
     });

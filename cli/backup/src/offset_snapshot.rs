@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use wire::api_error::ApiError;
+use wire::collect_map::CollectMap;
 use wire::error_code::ErrorCode;
 use wire::pb;
 use wire::record::{Marker, read_marker, split_batches};
@@ -56,7 +57,7 @@ pub(crate) async fn take_snapshot<'a>(
             let ends =
                 query_each_partition(cluster, topics, async |mut partition| partition.end_offset().await)
                     .await?;
-            let ends = ends.into_iter().map(|(key, end)| (key, (end, end))).collect();
+            let ends = ends.into_iter().map(|(key, end)| (key, (end, end))).collect_map();
             return Ok(ConsistentOffsetSnapshot { transactions: None, groups, queues, ends });
         }
         Err(error) => return Err(error.into_api()),
@@ -75,7 +76,7 @@ pub(crate) async fn take_snapshot<'a>(
         transactions: Some(DecidedTransactionsSnapshot { next_number: response.next_number, open }),
         groups: groups.collect(),
         queues,
-        ends: ends.collect(),
+        ends: ends.collect_map(),
     })
 }
 

@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use wire::api_error::ApiError;
+use wire::collect_map::CollectMap;
 use wire::place::time_text;
 use wire::record::{BatchHeader, Marker, read_marker, split_batches};
 
@@ -309,7 +310,7 @@ fn are_offsets_known(previous: &RunManifest, next: &RunManifest, until_ms: i64) 
                 .iter()
                 .map(|offset| ((group.name.as_str(), offset.topic.as_str(), offset.partition), offset))
         });
-        all.collect()
+        all.collect_map()
     }
     let (earlier, later) = (offsets(previous), offsets(next));
     earlier.keys().all(|key| later.contains_key(key))
@@ -322,7 +323,7 @@ fn are_offsets_known(previous: &RunManifest, next: &RunManifest, until_ms: i64) 
 /// True if `next` has all records and markers of the transactions after `previous`.
 fn are_transactions_complete(previous: &RunManifest, next: &RunManifest) -> bool {
     let mut earlier: BTreeMap<&str, &TopicBackup> =
-        previous.topics.iter().map(|topic| (topic.id.as_str(), topic)).collect();
+        previous.topics.iter().map(|topic| (topic.id.as_str(), topic)).collect_map();
     let is_continued = next.topics.iter().all(|topic| {
         let earlier = earlier.remove(topic.id.as_str());
         topic.partitions.iter().enumerate().filter(|(_, later)| later.transactional).all(|(index, later)| {

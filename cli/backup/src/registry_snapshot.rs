@@ -6,6 +6,7 @@ use client::{Client, ClientError, SchemaRegistry};
 use schema_formats::{Dependency, Format, Reference, Schema, declare_map_entries};
 use serde::{Deserialize, Serialize};
 use wire::api_error::ApiError;
+use wire::collect_map::CollectMap;
 use wire::error_code::ErrorCode;
 use wire::pb;
 
@@ -63,14 +64,14 @@ pub(crate) type VersionIndex<'a> = BTreeMap<(&'a str, i64), &'a VersionCopy>;
 
 impl RegistrySnapshot {
     pub(crate) fn index(&self) -> VersionIndex<'_> {
-        self.versions.iter().map(|copy| (copy.key(), copy)).collect()
+        self.versions.iter().map(|copy| (copy.key(), copy)).collect_map()
     }
 
     /// Describes every id and version number that `existing` uses for another schema.
     pub(crate) fn conflicts(&self, existing: &Self) -> Vec<String> {
         let (own, by_name) = (self.index(), existing.index());
         let by_id: BTreeMap<u32, &VersionCopy> =
-            existing.versions.iter().map(|copy| (copy.id, copy)).collect();
+            existing.versions.iter().map(|copy| (copy.id, copy)).collect_map();
         let conflict = |copy: &VersionCopy| {
             let differs = |found: &&VersionCopy| {
                 (found.format(), &found.schema, found.references(), found.text_indexes)
@@ -112,7 +113,7 @@ impl RegistrySnapshot {
                 (settings != SettingsCopy::default()).then_some((name, settings))
             });
             let versions = registry.export().await?.into_iter().map(VersionCopy::from_proto).collect();
-            Ok::<_, ClientError>(Self { versions, settings: settings.collect(), last_id })
+            Ok::<_, ClientError>(Self { versions, settings: settings.collect_map(), last_id })
         };
         match read.await.map_err(ClientError::into_api) {
             Err(error) if matches!(error.code, ErrorCode::NotSupported | ErrorCode::UnsupportedVersion) => {

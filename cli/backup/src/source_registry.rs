@@ -11,6 +11,7 @@ use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use wire::api_error::ApiError;
+use wire::collect_map::CollectMap;
 use wire::error_code::ErrorCode;
 
 use crate::registry_import::RegistryImport;
@@ -247,7 +248,7 @@ fn has_content(value: &Value) -> bool {
 fn pin_latest_references(versions: &mut [VersionCopy]) {
     versions.sort_by_key(|copy| (!copy.deleted, copy.version));
     let latest: BTreeMap<String, u32> =
-        versions.iter().map(|copy| (copy.subject.clone(), copy.version)).collect();
+        versions.iter().map(|copy| (copy.subject.clone(), copy.version)).collect_map();
     for used in versions.iter_mut().flat_map(|copy| copy.references.iter_mut().flatten()) {
         if used.version <= 0
             && let Some(&number) = latest.get(&used.subject)

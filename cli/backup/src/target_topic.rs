@@ -12,6 +12,7 @@ use std::time::Duration;
 use client::ClientError;
 use tokio::time::{Instant, sleep};
 use wire::api_error::ApiError;
+use wire::collect_map::CollectMap;
 use wire::error_code::ErrorCode;
 use wire::limits::BATCH_BYTES_MAX;
 use wire::pb;
@@ -241,7 +242,7 @@ impl TargetTopic<'_> {
             name: self.name.clone(),
             set,
             reset,
-            labels: backup.labels.clone().into_iter().collect(),
+            labels: backup.labels.clone().into_iter().collect_map(),
             protected: backup.protected.then_some(true),
             ..pb::UpdateTopicRequest::default()
         };

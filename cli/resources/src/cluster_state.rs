@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use wire::collect_map::CollectMap;
 use wire::delivery_rate::DeliveryRate;
 use wire::pb;
 use wire::topic_name::{DISCARD_DEAD_LETTERS, INTERNAL_PREFIX};
@@ -172,7 +173,7 @@ impl QueueSpec {
 
     /// The headers that have a declared value.
     pub(crate) fn header_values(&self) -> BTreeMap<String, String> {
-        self.headers.iter().filter_map(|(name, value)| Some((name.clone(), value.clone()?.0))).collect()
+        self.headers.iter().filter_map(|(name, value)| Some((name.clone(), value.clone()?.0))).collect_map()
     }
 }
 

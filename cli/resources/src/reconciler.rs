@@ -1,12 +1,13 @@
 //! Plans and applies changes, and continues after a broker fails.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use client::{Client, ClientError};
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 use wire::api_error::ApiError;
+use wire::collect_map::CollectMap;
 use wire::error_code::ErrorCode;
 
 use crate::cluster_state::ClusterState;
@@ -150,8 +151,7 @@ pub async fn apply_without_data_loss(client: &Client, declared: &ResourceSet) ->
 /// Fails unless every destructive change is a confirmed change or its remainder.
 fn check_confirmed(declared: &ResourceSet, plan: &Plan, confirmed: &Plan) -> Result<(), ApiError> {
     let is_same = |id| plan.incarnations.get(id) == confirmed.incarnations.get(id);
-    let confirmed: BTreeMap<_, _> =
-        confirmed.destructive_changes().map(|change| (&change.id, &change.fields)).collect();
+    let confirmed = confirmed.destructive_changes().map(|change| (&change.id, &change.fields)).collect_map();
     for change in plan.destructive_changes() {
         let shown = confirmed.get(&change.id).filter(|_| is_same(&change.id));
         if !shown

@@ -13,6 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use client::{Client, ClientError, Consumer, ConsumerConfig, Notice, Position, TopicPartition};
 use tokio::time::Instant;
 use wire::api_error::ApiError;
+use wire::collect_map::CollectMap;
 use wire::error_code::ErrorCode;
 use wire::place::{LogPosition, Range};
 
@@ -210,7 +211,7 @@ impl TopicReader<'_> {
                     let range = plan.ranges.get(&topic_partition.partition.0)?;
                     Some((topic_partition, Position::Offset(range.next)))
                 };
-                return Ok(partitions.filter_map(start_position).collect());
+                return Ok(partitions.filter_map(start_position).collect_map());
             }
             if !std::mem::replace(&mut notified, true) {
                 let is_remote =
@@ -307,5 +308,5 @@ fn with_same_position(
     partitions: Vec<TopicPartition>,
     position: Position,
 ) -> BTreeMap<TopicPartition, Position> {
-    partitions.into_iter().map(|topic_partition| (topic_partition, position)).collect()
+    partitions.into_iter().map(|topic_partition| (topic_partition, position)).collect_map()
 }

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use serde_json::json;
 use wire::api_error::ApiError;
+use wire::collect_map::CollectMap;
 use wire::error_code::ErrorCode;
 use wire::pb;
 use wire::pb::start_job_request::Order;
@@ -54,7 +55,7 @@ pub(crate) async fn run(context: &CommandContext, command: TopicCommand) -> Resu
 
 /// Merges all flags into one map of topic settings. A dedicated flag overrides `--config`.
 fn collect_settings(args: &TopicConfigArgs) -> Result<BTreeMap<String, String>, CommandFailure> {
-    let mut all: BTreeMap<String, String> = args.config.iter().cloned().collect();
+    let mut all: BTreeMap<String, String> = args.config.iter().cloned().collect_map();
     let flags = [
         ("retention_ms", args.retention.clone()),
         ("retention_bytes", args.retention_bytes.clone()),
@@ -86,7 +87,7 @@ async fn create(context: &CommandContext, args: &TopicCreateArgs) -> Result<(), 
             partitions: args.partitions.unwrap_or(0),
             replication_factor: args.rf.unwrap_or(0),
             config: config.clone(),
-            labels: args.labels.iter().cloned().collect(),
+            labels: args.labels.iter().cloned().collect_map(),
             protected: args.protect,
             dry_run: args.dry_run,
             wait_ms: if args.no_wait || args.dry_run { 0 } else { context.timeout_ms() },
@@ -265,7 +266,7 @@ async fn update(context: &CommandContext, args: TopicUpdateArgs) -> Result<(), C
     let protected = args.protect.then_some(true).or_else(|| args.unprotect.then_some(false));
     let (added, removed): (Vec<_>, Vec<_>) = args.labels.into_iter().partition(|(_, value)| value.is_some());
     let labels: BTreeMap<String, String> =
-        added.into_iter().filter_map(|(key, value)| Some((key, value?))).collect();
+        added.into_iter().filter_map(|(key, value)| Some((key, value?))).collect_map();
     let remove_labels: Vec<String> = removed.into_iter().map(|(key, _)| key).collect();
     let changes_attributes = protected.is_some() || !labels.is_empty() || !remove_labels.is_empty();
     if set.is_empty() && reset.is_empty() && args.partitions.is_none() && !changes_attributes {

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use wire::collect_map::CollectMap;
 use wire::pb;
 
 use super::rpc_macro::calls;
@@ -90,7 +91,7 @@ impl SchemaRegistry {
 /// reference is left for the broker to report.
 pub fn references_first(versions: &[pb::SchemaVersion]) -> Vec<&pb::SchemaVersion> {
     let by_name: BTreeMap<(&str, u32), &pb::SchemaVersion> =
-        versions.iter().map(|version| ((version.subject.as_str(), version.version), version)).collect();
+        versions.iter().map(|version| ((version.subject.as_str(), version.version), version)).collect_map();
     // The flag is set once the references of the version are on the stack above it.
     let mut stack: Vec<_> = by_name.values().map(|version| (*version, false)).collect();
     stack.sort_by_key(|(version, _)| std::cmp::Reverse(version.schema.as_ref().map(|schema| schema.id)));

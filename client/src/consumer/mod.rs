@@ -30,6 +30,7 @@ use std::time::Duration;
 use futures::Stream;
 use tokio::time::Instant;
 use wire::api_error::ApiError;
+use wire::collect_map::CollectMap;
 use wire::error_code::ErrorCode;
 use wire::ids::TopicPartition;
 
@@ -251,7 +252,7 @@ impl Consumer {
         timeout: Duration,
     ) -> BTreeMap<TopicPartition, Result<u64, ClientError>> {
         if let Position::Offset(offset) = position {
-            return partitions.iter().map(|tp| (tp.clone(), Ok(offset))).collect();
+            return partitions.iter().map(|tp| (tp.clone(), Ok(offset))).collect_map();
         }
         let linearizable = position == Position::Latest;
         offset_lookup::list(&self.core, partitions, position, linearizable, deadline_after(timeout)).await

@@ -9,6 +9,7 @@ use futures::future::join_all;
 use tokio::time::Instant;
 use tonic::Request;
 use wire::api_error::ApiError;
+use wire::collect_map::CollectMap;
 use wire::error_code::ErrorCode;
 use wire::ids::TopicPartition;
 use wire::pb;
@@ -84,7 +85,7 @@ async fn check_topics_exist(
     let lookups = topics
         .into_iter()
         .map(|topic| async move { (topic, core.metadata.partition_count(topic, deadline).await) });
-    let lookups: BTreeMap<&str, Result<u32, ClientError>> = join_all(lookups).await.into_iter().collect();
+    let lookups: BTreeMap<&str, Result<u32, ClientError>> = join_all(lookups).await.into_iter().collect_map();
     let (mut failed, mut pending) = (OffsetResults::new(), BTreeSet::new());
     for tp in partitions {
         match &lookups[tp.topic.as_str()] {
@@ -150,7 +151,7 @@ pub(super) async fn query_leader(
         .connections
         .call(&address, timeout, |connection| async move { connection.broker().list_offsets(request).await });
     let (mut results, failure) = match call.await {
-        Ok(response) => (response.partitions.into_iter().map(parse_partition_offset).collect(), None),
+        Ok(response) => (response.partitions.into_iter().map(parse_partition_offset).collect_map(), None),
         Err(failure) => {
             core.metadata.request_refresh();
             (BTreeMap::new(), Some(read_only_error(failure.error)))

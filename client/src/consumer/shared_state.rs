@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use tokio::sync::Notify;
+use wire::collect_map::CollectMap;
 use wire::ids::TopicPartition;
 
 use super::consumer_types::{Position, topic_partition};
@@ -227,7 +228,7 @@ impl SharedConsumerState {
             .partitions
             .iter()
             .map(|(tp, partition_state)| (tp.clone(), partition_state.position))
-            .collect()
+            .collect_map()
     }
 
     pub(super) fn high_watermarks(&self) -> BTreeMap<TopicPartition, Option<u64>> {
@@ -236,7 +237,7 @@ impl SharedConsumerState {
             .partitions
             .iter()
             .map(|(tp, partition_state)| (tp.clone(), partition_state.high_watermark))
-            .collect()
+            .collect_map()
     }
 
     /// Returns the counters together with the current buffer size and lag.

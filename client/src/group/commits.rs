@@ -16,6 +16,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 use wire::api_error::ApiError;
+use wire::collect_map::CollectMap;
 use wire::error_code::ErrorCode;
 use wire::ids::TopicPartition;
 use wire::pb;
@@ -297,7 +298,7 @@ impl CommitTask {
         let lookups = pending_seeks.into_iter().map(|tp| async move {
             (tp.clone(), timeout_at(deadline, self.reader.wait_for_start_offset(tp)).await.ok().flatten())
         });
-        join_all(lookups).await.into_iter().collect()
+        join_all(lookups).await.into_iter().collect_map()
     }
 
     /// Builds commits for the resolved seek offsets. Offsets below the committed offset are omitted, because

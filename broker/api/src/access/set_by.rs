@@ -8,6 +8,7 @@ use engine::metadata::feature_level;
 use engine::queue::{QueueDefinition, QueueSettings};
 use engine::security::ResourceKind;
 use wire::api_error::ApiError;
+use wire::collect_map::CollectMap;
 
 use crate::access::AccessLayer;
 use crate::{Operation, RequestContext};
@@ -45,7 +46,7 @@ impl AccessLayer {
             .filter(|queue| queue.settings.rate.is_some() || queue.settings.log_topic.is_some())
             .filter(|queue| self.may_describe(context, ResourceKind::Group, &queue.name.0));
         let queues_with_options = with_options.cloned().collect();
-        Ok(ResourceUsers { queues: queues.collect(), crons: crons.collect(), queues_with_options })
+        Ok(ResourceUsers { queues: queues.collect_map(), crons: crons.collect_map(), queues_with_options })
     }
 
     /// The name to store for a change by `user`, which is empty if the caller is not a user.

@@ -1,10 +1,11 @@
 //! Tells a backup, an export or a mirror whether ACLs have filtered the lists that it copies.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use engine::partition::run_blocking_in_place;
 use futures::future::BoxFuture;
 use wire::api_error::ApiError;
+use wire::collect_map::CollectMap;
 use wire::topic_name::{INTERNAL_PREFIX, is_internal};
 use wire::topic_pattern::TopicPattern;
 
@@ -79,7 +80,7 @@ impl BackupLayer {
                 || patterns.iter().any(|pattern| pattern.matches(&topic.name))
         }));
         let readable = selected.iter().filter(|topic| self.access.may_read(context, &topic.name));
-        let readable: BTreeMap<_, _> = readable.map(|topic| (topic.id, topic.name.clone())).collect();
+        let readable = readable.map(|topic| (topic.id, topic.name.clone())).collect_map();
         let topics = if is_whole_cluster {
             selected.iter().any(|topic| is_denied(Operation::DescribeTopics, &topic.name))
         } else {

@@ -10,6 +10,7 @@ use engine::partition::PartitionHealth;
 use engine::raft::PeerLiveness;
 use futures::future::join_all;
 use tokio::time::Instant;
+use wire::collect_map::CollectMap;
 use wire::ids::{BrokerId, RaftGroupId};
 
 use crate::Api;
@@ -124,6 +125,6 @@ impl Api {
             }
             (*broker, self.request_broker_status(*broker, version, deadline).await)
         });
-        join_all(requests).await.into_iter().collect()
+        join_all(requests).await.into_iter().collect_map()
     }
 }

@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use engine::raft::HTTP_LISTENER;
 use engine::runtime::{CertificateReport, TlsPeers};
 use futures::future::BoxFuture;
+use wire::collect_map::CollectMap;
 use wire::ids::BrokerId;
 
 use crate::Api;
@@ -42,7 +43,7 @@ impl TlsPeers for Api {
     fn peer_addresses(&self) -> BTreeMap<BrokerId, String> {
         let image = self.access.deps().metadata.image();
         let peers = image.brokers.iter().filter(|(id, _)| **id != self.access.broker_id);
-        peers.map(|(id, broker)| (*id, broker.registration.peer.clone())).collect()
+        peers.map(|(id, broker)| (*id, broker.registration.peer.clone())).collect_map()
     }
 
     fn request_certificates(&self, broker: BrokerId) -> BoxFuture<'_, Option<CertificateReport>> {

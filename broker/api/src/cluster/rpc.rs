@@ -8,6 +8,7 @@ use engine::partition::PartitionHealth;
 use engine::raft::PeerRpcError;
 use tokio::time::Instant;
 use wire::api_error::ApiError;
+use wire::collect_map::CollectMap;
 use wire::ids::{BrokerId, LeaderEpoch, Offset, PartitionIndex, RaftGroupId, ReplicaId, TopicPartition};
 use wire::{internal, pb};
 
@@ -284,7 +285,7 @@ fn status_from_proto(status: StatusResponse) -> BrokerSelfReport {
         conditions: conditions.unwrap_or_else(|| status.troubles.into_iter().map(from_text).collect()),
         stopped: status.stopped.into_iter().map(RaftGroupId).collect(),
         leaderless: status.leaderless.into_iter().map(RaftGroupId).collect(),
-        partitions: status.partitions.into_iter().map(partition).collect(),
+        partitions: status.partitions.into_iter().map(partition).collect_map(),
     }
 }
 
@@ -344,9 +345,9 @@ fn load_from_proto(response: internal::LoadResponse, broker: BrokerId) -> Cluste
         response.bytes.into_iter().zip(response.rates).map(|(bytes, rate)| PartitionLoad { bytes, rate });
     let disk = Some(response.disk_bytes).filter(|bytes| *bytes > 0);
     ClusterLoad {
-        disk_sizes: disk.into_iter().map(|bytes| (broker, bytes)).collect(),
-        free_bytes: response.room_bytes.into_iter().map(|bytes| (broker, bytes)).collect(),
-        partitions: response.groups.into_iter().map(RaftGroupId).zip(loads).collect(),
+        disk_sizes: disk.into_iter().map(|bytes| (broker, bytes)).collect_map(),
+        free_bytes: response.room_bytes.into_iter().map(|bytes| (broker, bytes)).collect_map(),
+        partitions: response.groups.into_iter().map(RaftGroupId).zip(loads).collect_map(),
         ..ClusterLoad::default()
     }
 }

@@ -9,6 +9,7 @@ use engine::partition::{BrokerScrubReport, ScrubFinding, ScrubOptions, ScrubProg
 use futures::future::{BoxFuture, join_all};
 use prost::Message;
 use wire::api_error::ApiError;
+use wire::collect_map::CollectMap;
 use wire::error_code::ErrorCode;
 use wire::ids::{BrokerId, PartitionIndex};
 
@@ -179,10 +180,10 @@ impl Api {
         }
         let is_visible = |topic: &str| self.access.is_allowed(context, Operation::DescribeTopics, topic);
         let mut report = ScrubReport { id: call.id, ..ScrubReport::default() };
-        let reports: BTreeMap<_, _> = responses
+        let reports = responses
             .iter()
             .filter_map(|(broker, response)| Some((*broker, response.as_ref().ok()?)))
-            .collect();
+            .collect_map();
         if call.id.is_none() || reports.values().all(|report| !report.progress.is_running) {
             let is_selected = |name: &String| match (call.id, &call.options.topic) {
                 (Some(_), _) => reports.values().any(|report| report.verified_ms.contains_key(name)),

@@ -9,6 +9,7 @@ use engine::metadata::image::{MetadataImage, Topic};
 use engine::security::ResourceKind;
 use futures::future::BoxFuture;
 use wire::api_error::ApiError;
+use wire::collect_map::CollectMap;
 use wire::error_code::ErrorCode;
 use wire::ids::{BrokerId, Generation, GroupId, MemberId, TopicId, TopicIdPartition};
 
@@ -178,7 +179,7 @@ pub(crate) fn group_topics<'a>(
         describe_classic_members::topics(entry).iter().filter_map(|name| Some(image.topic(name)?.id)),
     );
     let current_topic = |id| image.topic_by_id(id).and_then(|topic| image.topic(&topic.name));
-    topic_ids.into_iter().filter_map(current_topic).map(|topic| (topic.id, topic)).collect()
+    topic_ids.into_iter().filter_map(current_topic).map(|topic| (topic.id, topic)).collect_map()
 }
 
 fn summarize_group(image: &MetadataImage, id: &GroupId, entry: &GroupWithOffsets) -> GroupSummary {

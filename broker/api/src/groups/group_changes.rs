@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use engine::group::GroupWithOffsets;
 use engine::metadata::image::MetadataImage;
+use wire::collect_map::CollectMap;
 use wire::ids::{MemberId, Offset, TopicIdPartition};
 
 use crate::groups::describe::group_partitions;
@@ -47,7 +48,7 @@ fn member_client_ids(entry: &GroupWithOffsets) -> BTreeMap<MemberId, &str> {
     let members = entry.group.members.iter().filter(|(_, member)| !member.is_away);
     let members = members.map(|(id, member)| (*id, member.client_id.as_str()));
     let classic = entry.classic.iter().flat_map(|classic| &classic.members);
-    members.chain(classic.map(|(id, member)| (*id, member.client_id.as_str()))).collect()
+    members.chain(classic.map(|(id, member)| (*id, member.client_id.as_str()))).collect_map()
 }
 
 /// For each partition that a group consumes, returns the committed offset and how far it has advanced since

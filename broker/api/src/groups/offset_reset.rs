@@ -9,6 +9,7 @@ use engine::offset_gaps::OffsetGaps;
 use engine::security::{AclOperation, ResourceKind};
 use futures::future::BoxFuture;
 use wire::api_error::ApiError;
+use wire::collect_map::CollectMap;
 use wire::error_code::ErrorCode;
 use wire::ids::{GroupId, Offset, PartitionIndex, TopicIdPartition, TopicPartition};
 
@@ -170,7 +171,7 @@ fn resolve_scope(
         .filter_map(|partition_id| {
             Some((partition_id, member_assignment_view::to_topic_partition(image, partition_id)?))
         })
-        .collect())
+        .collect_map())
 }
 
 /// Computes the new committed offset of one partition.

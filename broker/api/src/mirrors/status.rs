@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use engine::metadata::image::MetadataImage;
 use engine::metadata::mirror::{Mirror, MirrorState, MirrorTopicState, SourceCredentials, SourceKind};
 use tokio::time::Instant;
+use wire::collect_map::CollectMap;
 use wire::ids::TopicIdPartition;
 use wire::topic_pattern::TopicPattern;
 
@@ -106,7 +107,7 @@ impl MirrorLayer {
     pub fn local_topic_statuses(&self, mirror: &Mirror) -> Vec<MirrorTopicStatus> {
         let image = self.image();
         let partitions = partitions_of(&image, &Vec::from_iter(mirror.local_topics())).into_iter();
-        let states = partitions.filter_map(|id| Some((id, self.local_partition(id)?))).collect();
+        let states = partitions.filter_map(|id| Some((id, self.local_partition(id)?))).collect_map();
         let reports = Vec::from_iter(self.runner().map(|runner| runner.progress(mirror.id)));
         let view = ProgressView::new(&image, mirror, states, &reports, self.access.now_ms());
         ProgressView { is_local: true, ..view }.topics()
@@ -195,7 +196,7 @@ impl<'a> ProgressView<'a> {
         now_ms: i64,
     ) -> Self {
         let partitions = reports.iter().flat_map(|report| &report.partitions);
-        let progress = partitions.map(|entry| (entry.partition, entry)).collect();
+        let progress = partitions.map(|entry| (entry.partition, entry)).collect_map();
         let source = reports.iter().find_map(|report| report.source.as_ref());
         Self { image, mirror, states, progress, source, now_ms, is_local: false }
     }

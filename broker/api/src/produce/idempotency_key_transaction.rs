@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use engine::metadata::feature_level;
 use engine::metadata::image::MetadataImage;
 use engine::transaction::{INTERNAL_ID_PREFIX, TransactionMetadata, TxnOutcome, TxnState};
+use wire::collect_map::CollectMap;
 use wire::ids::TopicId;
 
 use crate::{CommitOffsetsRequest, Principal, ProduceItem, ProducePayload};
@@ -41,7 +42,8 @@ impl IdempotencyKeyTransaction {
             return with_id(id, by_name);
         }
         let topics = items.iter().filter_map(|item| image.topic(&item.topic));
-        let created_ms: BTreeMap<TopicId, i64> = topics.map(|topic| (topic.id, topic.created_ms)).collect();
+        let created_ms: BTreeMap<TopicId, i64> =
+            topics.map(|topic| (topic.id, topic.created_ms)).collect_map();
         let topic_ids = created_ms.keys().fold(0, |sum, id| crc32c::crc32c_append(sum, id.0.as_bytes()));
         let checksum = request_checksum(items, commit, Some(topic_ids));
         // The key is free again if all topics are newer than its last use. If only some are, the request is rejected, because it would

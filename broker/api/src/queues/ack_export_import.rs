@@ -11,6 +11,7 @@ use engine::queue::{QueueDefinition, QueueOrigin};
 use futures::future::{BoxFuture, join_all};
 use tokio::time::Instant;
 use wire::api_error::ApiError;
+use wire::collect_map::CollectMap;
 use wire::error_code::ErrorCode;
 use wire::ids::{Offset, TopicPartition};
 
@@ -85,8 +86,7 @@ impl QueueLayer {
             for report in &mut reports {
                 all_unfinished.append(&mut report.unfinished);
             }
-            let mut statuses: BTreeMap<_, _> =
-                reports.into_iter().flat_map(|report| report.partitions).collect();
+            let mut statuses = reports.into_iter().flat_map(|report| report.partitions).collect_map();
             let mut progress = Vec::new();
             for topic in image.covered_topics(&queue.settings.topics) {
                 for partition in &topic.partitions {
@@ -130,7 +130,7 @@ impl QueueLayer {
                 });
             }
         }
-        join_all(checks).await.into_iter().flatten().collect()
+        join_all(checks).await.into_iter().flatten().collect_map()
     }
 
     /// Sets the acknowledged records of a queue in one partition. This invalidates outstanding leases in that

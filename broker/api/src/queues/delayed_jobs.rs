@@ -10,6 +10,7 @@ use engine::queue::QueueDefinition;
 use futures::future::join_all;
 use tokio::time::Instant;
 use wire::api_error::ApiError;
+use wire::collect_map::CollectMap;
 use wire::error_code::ErrorCode;
 use wire::ids::{PartitionIndex, ProducerId, TopicPartition};
 
@@ -230,7 +231,7 @@ impl QueueLayer {
         let replica = self.routing.replica(&image, topic, PartitionIndex(request.partition))?;
         replica.read_index(Instant::now() + LEADER_TIMEOUT).await?;
         let find = |producer: &u64| Some((*producer, replica.last_batch_offset(ProducerId(*producer))?.0));
-        Ok(FindDueRecordsResponse { offsets: request.producers.iter().filter_map(find).collect() })
+        Ok(FindDueRecordsResponse { offsets: request.producers.iter().filter_map(find).collect_map() })
     }
 }
 

@@ -13,6 +13,7 @@ use futures::future::{BoxFuture, join_all, join3};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 use wire::api_error::ApiError;
+use wire::collect_map::CollectMap;
 use wire::ids::{BrokerId, Offset, TopicPartition};
 
 use crate::groups::OffsetRangeQuery;
@@ -195,7 +196,7 @@ impl QueueLayer {
             .into_iter()
             .flat_map(|report| report.partitions)
             .map(|(tp, (status, _))| (tp, status))
-            .collect()
+            .collect_map()
     }
 
     /// Collects reports on a queue from all of its partition leaders that respond.

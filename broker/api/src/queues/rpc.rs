@@ -9,6 +9,7 @@ use engine::queue::{OffsetRanges, RecordRetryState};
 use prost::Message as _;
 use tokio::time::Instant;
 use wire::api_error::ApiError;
+use wire::collect_map::CollectMap;
 use wire::error_code::ErrorCode;
 use wire::ids::{BrokerId, Offset, PartitionIndex, TopicPartition};
 use wire::worker_status::WorkerStatus;
@@ -561,7 +562,7 @@ fn report_from_proto(response: QueueStatusResponse) -> LeaderQueueReport {
         (!response.endpoint.is_empty()).then(|| pb::EndpointState::decode(response.endpoint).ok()).flatten();
     let until_ms = (response.until_ms != 0).then_some(response.until_ms);
     LeaderQueueReport {
-        partitions: response.partitions.into_iter().map(partition).collect::<BTreeMap<_, _>>(),
+        partitions: response.partitions.into_iter().map(partition).collect_map(),
         unfinished,
         endpoint: endpoint.map(endpoint_from_proto),
         dead_lettered: response.dead,

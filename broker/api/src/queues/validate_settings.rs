@@ -8,6 +8,7 @@ use engine::metadata::image::MetadataImage;
 use engine::queue::{Backoff, PushSettings, QueueSettings, Secret};
 use engine::queue::{QueueMode, QueueStartPosition, TOPIC_URL_PREFIX};
 use wire::api_error::ApiError;
+use wire::collect_map::CollectMap;
 use wire::delivery_rate::DeliveryRate;
 use wire::error_code::ErrorCode;
 use wire::ids::GroupId;
@@ -362,7 +363,7 @@ fn apply_push_update(mut push: PushSettings, update: PushSettingsUpdate) -> Resu
             )));
         }
         push.headers =
-            headers.into_iter().map(|(name, value)| (name.to_ascii_lowercase(), Secret(value))).collect();
+            headers.into_iter().map(|(name, value)| (name.to_ascii_lowercase(), Secret(value))).collect_map();
     }
     push.batch = batch.unwrap_or(push.batch);
     if !(1..=MAX_BATCH_RECORDS).contains(&push.batch) {

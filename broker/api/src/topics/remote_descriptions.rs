@@ -8,6 +8,7 @@ use engine::partition::RemoteTopicDescription;
 use engine::runtime::{TaskInterval, TaskScope};
 use tokio::time::Instant;
 use wire::api_error::ApiError;
+use wire::collect_map::CollectMap;
 use wire::ids::TopicId;
 
 use crate::topics::{TopicDescription, TopicLayer};
@@ -46,7 +47,7 @@ impl TopicLayer {
             return Ok(());
         }
         let tiered = image.topics.values().filter(|topic| topic.tiering().epoch > 0);
-        let mut current: DescribedTopics = tiered.map(|topic| (topic.id, Some(topic.clone()))).collect();
+        let mut current: DescribedTopics = tiered.map(|topic| (topic.id, Some(topic.clone()))).collect_map();
         current.extend(image.remote_storage.purged_topics.iter().map(|id| (*id, None)));
         described.retain(|id, _| current.contains_key(id));
         for (id, topic) in current {

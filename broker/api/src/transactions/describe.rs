@@ -9,6 +9,7 @@ use engine::queue::QueueDefinition;
 use engine::security::ResourceKind;
 use engine::transaction::{INTERNAL_ID_PREFIX, TransactionMetadata, TxnState};
 use wire::api_error::ApiError;
+use wire::collect_map::CollectMap;
 use wire::ids::{TopicId, TopicIdPartition, TopicPartition};
 
 use crate::groups::group_topics;
@@ -157,7 +158,7 @@ fn groups_consuming(image: &MetadataImage, partitions: &[TopicIdPartition]) -> V
     let topics: BTreeMap<TopicId, &String> = partitions
         .iter()
         .filter_map(|partition_id| Some((partition_id.topic, &image.topic_by_id(partition_id.topic)?.name)))
-        .collect();
+        .collect_map();
     let groups = image
         .consumer_groups
         .with_members()

@@ -14,6 +14,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use wire::collect_map::CollectMap;
 use wire::ids::{Generation, MemberId, PartitionIndex, TopicId, TopicIdPartition};
 
 use super::classic::{
@@ -186,7 +187,7 @@ impl Group {
             return None;
         }
         let members: BTreeMap<MemberId, ClassicMember> =
-            self.classic_members().map(|(id, classic)| (id, classic.details.clone())).collect();
+            self.classic_members().map(|(id, classic)| (id, classic.details.clone())).collect_map();
         let mut offered = members.values().next()?.protocols.iter().map(|offered| &offered.name);
         let protocol = offered.find(|name| members.values().all(|member| member.supports(name)))?.clone();
         let generation = self.classic_members().map(|(_, classic)| classic.generation).max()?;

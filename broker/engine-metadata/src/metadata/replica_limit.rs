@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use wire::api_error::ApiError;
+use wire::collect_map::CollectMap;
 use wire::ids::{BrokerId, TopicId};
 
 use super::command_error::MetadataCommandError;
@@ -133,7 +134,7 @@ impl<'a> ReplicaCountsByBroker<'a> {
     pub(crate) fn from_candidates(image: &'a MetadataImage, candidates: &[PlacementCandidate]) -> Self {
         let count =
             |broker: &PlacementCandidate| (broker.id, u32::try_from(broker.replicas).unwrap_or(u32::MAX));
-        Self { image, hosted: candidates.iter().map(count).collect() }
+        Self { image, hosted: candidates.iter().map(count).collect_map() }
     }
 
     /// Counts one more replica on a broker.
@@ -200,7 +201,8 @@ impl<'a> ReplicaCountsByBroker<'a> {
     ) -> Result<(), MetadataCommandError> {
         placement.iter().flatten().for_each(|broker| self.add(*broker));
         let rack = |broker: BrokerId| self.image.broker(broker).map(|entry| &entry.rack);
-        let racks: BTreeMap<BrokerId, _> = brokers.iter().map(|broker| (*broker, rack(*broker))).collect();
+        let racks: BTreeMap<BrokerId, _> =
+            brokers.iter().map(|broker| (*broker, rack(*broker))).collect_map();
         for replicas in placement.iter_mut() {
             for position in 0..replicas.len() {
                 let Some(&from) = replicas.get(position).filter(|from| self.is_over_limit(**from)) else {

@@ -13,6 +13,7 @@ use raft_store::{IdentityFileError, NodeIdentity, RecoveryEpoch, Wal};
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::Instant;
 use uuid::Uuid;
+use wire::collect_map::CollectMap;
 use wire::ids::{BrokerId, RaftGroupId, ReplicaId};
 
 use super::bootstrap::paxos::{AcceptorState, BallotRejected, BootstrapProposal};
@@ -306,7 +307,7 @@ impl SharedMetadataContext {
     pub(crate) fn supported_levels(&self) -> BTreeMap<BrokerId, u32> {
         let peers = live_handshakes(self.groups.peers().health())
             .map(|(broker, hello)| (broker, hello.feature_level));
-        peers.chain([(self.broker_id(), self.identity.borrow().feature_level)]).collect()
+        peers.chain([(self.broker_id(), self.identity.borrow().feature_level)]).collect_map()
     }
 
     /// Returns the state of the metadata quorum as seen by this broker.

@@ -3,6 +3,8 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use wire::collect_map::CollectMap;
+
 use super::settings::{QueueDefinition, QueueSettings};
 
 fn output_topics(settings: &QueueSettings) -> impl Iterator<Item = &str> {
@@ -29,7 +31,8 @@ pub fn find_cycle<'a>(
 ) -> Option<String> {
     let mut pending: VecDeque<&str> = output_topics(settings).collect();
     // Maps each visited topic to its predecessor in the search.
-    let mut predecessors: BTreeMap<&str, Option<&str>> = pending.iter().map(|topic| (*topic, None)).collect();
+    let mut predecessors: BTreeMap<&str, Option<&str>> =
+        pending.iter().map(|topic| (*topic, None)).collect_map();
     let others = queues.filter(|queue| queue.name.0 != name).map(|queue| &queue.settings);
     let mut unvisited: Vec<&QueueSettings> =
         others.filter(|other| output_topics(other).next().is_some()).collect();

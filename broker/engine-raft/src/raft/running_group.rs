@@ -22,6 +22,7 @@ use raft_store::{CommittedLeaderId, LogId, Vote};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
+use wire::collect_map::CollectMap;
 use wire::ids::{BrokerId, RaftGroupId, ReplicaId};
 
 use super::append_validator::AppendValidator;
@@ -179,7 +180,7 @@ fn status(metrics: &RaftMetrics<TypeConfig>) -> RaftGroupStatus {
         running: metrics.running_state.clone().map_err(|fatal| fatal.to_string()),
         matched: matched
             .map(|(id, log_id)| (ReplicaId(*id), log_id.as_ref().map(|id| id.index)))
-            .collect::<BTreeMap<_, _>>(),
+            .collect_map(),
         quorum_age_ms: quorum_ack_age_ms(metrics),
     }
 }

@@ -9,6 +9,7 @@ use api::{
 use engine::metadata::feature_level::MIRRORS;
 use engine::metadata::topic::setting_table::find_setting;
 use wire::api_error::ApiError;
+use wire::collect_map::CollectMap;
 use wire::error_code::ErrorCode;
 use wire::ids::TopicId;
 use wire::pb;
@@ -46,7 +47,7 @@ pub(crate) fn update_request(request: pb::UpdateTopicRequest) -> UpdateTopicRequ
     let pb::UpdateTopicRequest { name, partitions, set, reset, protected, dry_run, .. } = request;
     let removed = request.remove_labels.into_iter().map(|key| (key, None));
     let added = request.labels.into_iter().map(|(key, value)| (key, Some(value)));
-    let labels = removed.chain(added).collect();
+    let labels = removed.chain(added).collect_map();
     UpdateTopicRequest {
         name,
         partitions,

@@ -11,6 +11,7 @@ use api::OffsetGaps;
 use futures::TryStreamExt as _;
 use futures::stream::BoxStream;
 use wire::api_error::ApiError;
+use wire::collect_map::CollectMap;
 use wire::error_code::ErrorCode;
 use wire::ids::{Offset, TopicPartition};
 
@@ -64,7 +65,7 @@ pub(crate) async fn find_newest(
     }
     let searches = logs.iter().map(|log| PartitionTailSearch { unread: log.clone(), found: 0 });
     let mut searches: BTreeMap<&TopicPartition, PartitionTailSearch> =
-        partitions.iter().zip(searches).collect();
+        partitions.iter().zip(searches).collect_map();
     let mut newest: Vec<Reverse<(i64, TopicPartition, u64)>> = Vec::new();
     let mut window = count;
     while !searches.is_empty() {

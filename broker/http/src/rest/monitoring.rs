@@ -5,6 +5,7 @@ use api::{
     Diagnosis, DiagnosisSubject, LastHourTimeSeries, SubjectKind, SubjectSummary, TimeSeries,
     TimeSeriesScope, TimelineEvent,
 };
+use wire::collect_map::CollectMap;
 
 use super::framework::operation_definition::{JsonResponse, RestRequest, operations};
 use super::framework::query_params::ParameterSpec;
@@ -53,7 +54,7 @@ document! {
         /// has `records_in`, `bytes_in`, `records_out` and `bytes_out`; a topic has the first two; a group
         /// has `written`, `committed` and `lag`.
         series: std::collections::BTreeMap<String, Vec<Option<u64>>>
-            = hour.series.into_iter().map(|TimeSeries { name, counts, .. }| (name, counts)).collect(),
+            = hour.series.into_iter().map(|TimeSeries { name, counts, .. }| (name, counts)).collect_map(),
         /// Events, oldest first.
         events: Vec<TimelineEventDocument> = hour.events.into_iter().map(TimelineEventDocument::from).collect(),
     }

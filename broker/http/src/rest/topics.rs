@@ -13,6 +13,7 @@ use engine::metadata::topic::setting_table::setting_key_list;
 use http::StatusCode;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use wire::collect_map::CollectMap;
 use wire::ids::TopicId;
 use wire::topic_label::Selector;
 use wire::topic_pattern::TopicPattern;
@@ -308,7 +309,7 @@ async fn create(req: RestRequest, body: CreateTopicBody) -> Result<JsonResponse<
         name: body.name,
         partitions: body.partitions.map_or(0, NonZeroU32::get),
         replication_factor: body.replication_factor.map_or(0, NonZeroU32::get),
-        config: config.map(|(key, value)| (key, value.into_text())).collect(),
+        config: config.map(|(key, value)| (key, value.into_text())).collect_map(),
         labels: body.labels.unwrap_or_default(),
         protected: body.protected.unwrap_or(false),
         dry_run,

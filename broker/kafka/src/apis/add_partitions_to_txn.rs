@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use wire::collect_map::CollectMap;
+
 use crate::error_code_mapping::{self, NONE};
 use crate::request_context::{KafkaRequestContext, to_topic_partition};
 use crate::shared_structs::TopicWithPartitions;
@@ -42,7 +44,7 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
             let rejected = rejected
                 .into_iter()
                 .map(|failure| (failure.topic_partition, error_code_mapping::kafka_code(&failure.error)));
-            (OPERATION_NOT_ATTEMPTED, rejected.collect())
+            (OPERATION_NOT_ATTEMPTED, rejected.collect_map())
         }
         Err(error) => (producer_error_code(&call, &producer, &error), BTreeMap::new()),
     };

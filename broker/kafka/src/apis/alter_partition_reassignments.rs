@@ -6,6 +6,7 @@ use api::{JobAction, JobDescription, JobState, StartJobRequest};
 use futures::FutureExt as _;
 use tokio::sync::Semaphore;
 use wire::api_error::ApiError;
+use wire::collect_map::CollectMap;
 use wire::error_code::ErrorCode;
 use wire::ids::{BrokerId, TopicPartition};
 
@@ -103,7 +104,7 @@ fn new_replication_factor(
         .partitions
         .iter()
         .filter_map(|partition| Some((partition.partition_index, partition.replicas.as_ref()?)))
-        .collect();
+        .collect_map();
     let factor = targets.values().next()?.len();
     let are_distinct = |brokers: &Vec<i32>| brokers.iter().collect::<BTreeSet<_>>().len() == factor;
     let covers_topic = factor > 0

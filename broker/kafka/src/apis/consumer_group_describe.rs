@@ -10,6 +10,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use uuid::Uuid;
 use wire::api_error::ApiError;
+use wire::collect_map::CollectMap;
 use wire::error_code::ErrorCode;
 use wire::ids::MemberId;
 
@@ -106,7 +107,7 @@ fn topic_ids(call: &KafkaRequestContext, names: &[String]) -> Result<BTreeMap<St
         .filter_map(|topic| {
             Some((topic.name, topic_id_mapping::to_client(&call.api, topic.result.ok()?.id?)))
         })
-        .collect())
+        .collect_map())
 }
 
 fn describe_member(

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use api::{CreateTopicRequest, TopicDescription};
 use uuid::Uuid;
 use wire::api_error::ApiError;
+use wire::collect_map::CollectMap;
 use wire::error_code::ErrorCode;
 use wire::topic_name;
 
@@ -185,17 +186,17 @@ async fn create_topic(
     let TopicConfigChanges { set: config, labels, .. } =
         TopicConfigChanges::from_entries(entries).map_err(to_kafka_error)?;
     let (partitions, replication_factor) = requested_dimensions(topic)?;
-    let brokers: BTreeMap<_, _> = topic
+    let brokers = topic
         .assignments
         .iter()
         .map(|assigned| (assigned.partition_index, assigned.broker_ids.clone()))
-        .collect();
+        .collect_map();
     let request = CreateTopicRequest {
         name: topic.name.clone(),
         partitions,
         replication_factor,
         config,
-        labels: labels.into_iter().filter_map(|(label, value)| Some((label, value?))).collect(),
+        labels: labels.into_iter().filter_map(|(label, value)| Some((label, value?))).collect_map(),
         accepts_kafka_values: true,
         assignment: brokers.into_values().collect(),
         dry_run,

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use wire::collect_map::CollectMap;
 use wire::scram::Hash;
 
 use crate::error_code_mapping::{NONE, admin_code_and_message};
@@ -52,7 +53,7 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
             });
             (user.name, credentials.collect())
         })
-        .collect();
+        .collect_map();
     let requested: Vec<String> = request.users.into_iter().flatten().map(|user| user.name).collect();
     let user_names = if requested.is_empty() {
         credentials_by_user.keys().cloned().collect()

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use api::{DescribeTopicResult, TransferLeaderRequest};
+use wire::collect_map::CollectMap;
 use wire::ids::{PartitionIndex, TopicPartition};
 
 use crate::admin_batch::run_partition_changes;
@@ -42,7 +43,7 @@ pub(super) async fn handle(mut call: KafkaRequestContext, request: Request) -> R
     };
     let requested = request.topic_partitions.unwrap_or_else(|| topics.iter().map(all_partitions).collect());
     let by_name: BTreeMap<&str, &DescribeTopicResult> =
-        topics.iter().map(|topic| (&*topic.name, topic)).collect();
+        topics.iter().map(|topic| (&*topic.name, topic)).collect_map();
     let (call, election_type, mut elections) = (&call, request.election_type, Vec::new());
     for topic in requested {
         let description = by_name.get(&*topic.name).copied();

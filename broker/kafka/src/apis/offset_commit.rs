@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use api::{ClassicMemberIdentity, KafkaCommitRequest, PartitionCommit, RejectedCommit};
 use wire::api_error::ApiError;
+use wire::collect_map::CollectMap;
 use wire::error_code::ErrorCode;
 use wire::ids::{LeaderEpoch, Offset};
 
@@ -119,8 +120,8 @@ impl RequestedCommit {
             _ => error_code(error),
         };
         let rejected = committed.unwrap_or_default().into_iter();
-        let rejected: BTreeMap<_, _> =
-            rejected.map(|entry| (entry.topic_partition, partition_code(&entry.error))).collect();
+        let rejected =
+            rejected.map(|entry| (entry.topic_partition, partition_code(&entry.error))).collect_map();
         let mut partition_counts = BTreeMap::new();
         for topic in self.request.topics.iter().filter(|_| checks_partitions) {
             partition_counts

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use api::{AcquiredBatch, ShareFetchRequest, ShareResponse};
 use futures::future::join;
 use wire::api_error::ApiError;
+use wire::collect_map::CollectMap;
 use wire::error_code::ErrorCode;
 use wire::ids::TopicIdPartition;
 
@@ -142,7 +143,8 @@ fn build_response(
         partition_index: id.partition.0.cast_signed(),
         ..Default::default()
     };
-    let mut partitions: BTreeMap<TopicIdPartition, PartitionData> = ids.map(|id| (*id, empty(id))).collect();
+    let mut partitions: BTreeMap<TopicIdPartition, PartitionData> =
+        ids.map(|id| (*id, empty(id))).collect_map();
     let mut redirects = LeaderRedirects::default();
     for (id, data) in &mut partitions {
         if let Some(result) = acknowledged.partitions.get(id) {

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use api::QueuePartitionStatus;
 use uuid::Uuid;
 use wire::api_error::ApiError;
+use wire::collect_map::CollectMap;
 use wire::error_code::ErrorCode;
 use wire::ids::Offset;
 
@@ -125,8 +126,9 @@ async fn describe(
         statuses.entry(entry.topic).or_default().insert(entry.partition.0.cast_signed(), entry.result);
     }
     let lists_all = requested.is_none();
-    let all =
-        || statuses.iter().map(|(topic, known)| (topic.clone(), known.keys().copied().collect())).collect();
+    let all = || {
+        statuses.iter().map(|(topic, known)| (topic.clone(), known.keys().copied().collect())).collect_map()
+    };
     let mut topics = Vec::new();
     for (topic_name, indexes) in requested.map_or_else(all, unique_partitions) {
         let id = topic_id(call, &topic_name);

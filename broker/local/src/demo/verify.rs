@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
+use wire::collect_map::CollectMap;
 
 /// Identifies a record by its writer and that writer's sequence number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -58,7 +59,7 @@ pub(super) fn verify(
 ) -> GuaranteeViolationCounts {
     let mut violations = GuaranteeViolationCounts::default();
     let id_by_position: BTreeMap<RecordPosition, WriterSequenceId> =
-        read.iter().map(|(id, position)| (*position, *id)).collect();
+        read.iter().map(|(id, position)| (*position, *id)).collect_map();
     for (id, position) in acked {
         if id_by_position.get(position) != Some(id) {
             violations.lost += 1;

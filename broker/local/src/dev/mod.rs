@@ -32,6 +32,7 @@ use discovery_file::DiscoveryFile;
 use running_cluster::{LoopControl, RunningDevCluster};
 use security_setup::DevCertsAndCredentials;
 pub use security_setup::{CreateCertificatesFn, write_secret};
+use wire::collect_map::CollectMap;
 
 /// Maximum number of commands that can wait while another one runs. A user normally types one at a time.
 const COMMAND_QUEUE_CAPACITY: usize = 16;
@@ -107,7 +108,7 @@ async fn run_async(
         args.tls.then(|| DevCertsAndCredentials::prepare(&dir, &mut settings, create_certs)).transpose()?;
     let mut overrides = BTreeMap::new();
     if let Some(security) = &security {
-        overrides = (1..=args.brokers).map(|id| (id, security.broker_spec())).collect();
+        overrides = (1..=args.brokers).map(|id| (id, security.broker_spec())).collect_map();
     }
     let cluster = LocalCluster::prepare(LocalClusterSpec {
         brokers: args.brokers,

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use diagnostics::format::pluralize;
 use serde_json::{Value, json};
 use wire::api_error::ApiError;
+use wire::collect_map::CollectMap;
 use wire::error_code::ErrorCode;
 use wire::pb;
 
@@ -94,7 +95,7 @@ pub(super) fn index(set: &ResourceSet) -> ResourceIndex<'_> {
         .chain(set.crons.keys().map(|name| Cron.id(name)))
         .chain(set.users.keys().map(|name| User.id(name)))
         .chain(set.quotas.keys().map(|name| Quota.id(name)));
-    named.map(|id| (id, None)).chain(set.acls.iter().map(|acl| (Acl.id(acl), Some(acl)))).collect()
+    named.map(|id| (id, None)).chain(set.acls.iter().map(|acl| (Acl.id(acl), Some(acl)))).collect_map()
 }
 
 /// Warns if a new queue reads the topics of an undeclared one from the start, as it does after a renaming.

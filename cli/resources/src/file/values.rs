@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 use serde_json::{Map, Value, json};
+use wire::collect_map::CollectMap;
 use wire::delivery_rate::DeliveryRate;
 use wire::units;
 
@@ -226,7 +227,9 @@ impl FileValue for TopicSettings {
     fn parse(node: &Node) -> Result<Self, LineError> {
         static LINE_BY_NAME: LazyLock<BTreeMap<String, &'static str>> = LazyLock::new(|| {
             let lines = TOPIC_SETTING_NAMES.lines();
-            lines.flat_map(|line| line.split(' ').map(move |name| (name.replace('.', "_"), line))).collect()
+            lines
+                .flat_map(|line| line.split(' ').map(move |name| (name.replace('.', "_"), line)))
+                .collect_map()
         });
         let mut spellings = BTreeMap::new();
         for (key, _) in node.entries()? {

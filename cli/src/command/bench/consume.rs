@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use client::{Client, Consumer, ConsumerConfig, TopicPartition};
 use tokio::time::Instant;
+use wire::collect_map::CollectMap;
 use wire::error_code::ErrorCode;
 
 use super::args::BenchConsumeCommandArgs;
@@ -86,7 +87,7 @@ async fn read(
         .iter()
         .filter(|(partition, end)| **end > start_offsets.get(partition).copied().unwrap_or(0))
         .map(|(partition, end)| (partition.partition.0, *end))
-        .collect();
+        .collect_map();
     consumer.assign_topic(&topic.name).await?;
     let (started_at, mut stats) = (Instant::now(), BenchRecordStats::default());
     while !remaining.is_empty() && started_at.elapsed() < max_duration {

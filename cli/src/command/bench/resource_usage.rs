@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use wire::collect_map::CollectMap;
+
 /// Clock ticks per second in `/proc/<pid>/stat`. The value is fixed on Linux.
 const TICKS_PER_SECOND: f64 = 100.0;
 /// The binary name and subcommand that identify a broker process.
@@ -31,7 +33,7 @@ impl CpuSnapshot {
         let processes = std::fs::read_dir("/proc").into_iter().flatten().flatten();
         let names = processes.filter_map(|entry| entry.file_name().into_string().ok());
         let brokers = names.filter(|name| name.parse::<u32>().is_ok() && is_broker(name));
-        let brokers = brokers.map(|pid| (pid.clone(), cpu_seconds(&pid))).collect();
+        let brokers = brokers.map(|pid| (pid.clone(), cpu_seconds(&pid))).collect_map();
         Self { client: cpu_seconds("self"), brokers }
     }
 

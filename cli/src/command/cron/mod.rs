@@ -6,6 +6,7 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
 use resources::model::ResourceKind;
 use serde_json::json;
+use wire::collect_map::CollectMap;
 use wire::pb;
 
 use self::args::{CronCommand, CronDefinitionArgs};
@@ -152,7 +153,7 @@ fn update_request(args: CronDefinitionArgs) -> pb::UpdateCronRequest {
         time_zone: args.time_zone.unwrap_or_default(),
         key,
         value,
-        headers: args.headers.into_iter().collect(),
+        headers: args.headers.into_iter().collect_map(),
         ttl_ms: args.ttl.unwrap_or(0),
         catch_up_ms: args.catch_up,
     };

@@ -8,6 +8,7 @@ use bytes::{Buf as _, Bytes};
 use disk::{DiskError, OpenOptions, saturating_usize};
 use raft_store::inspect::{self, FrameContent};
 use raft_store::{ReplicaFlushPosition, WalError, data_dir_layout};
+use wire::collect_map::CollectMap;
 use wire::record::{BatchHeader, split_batches, validate_batch};
 
 use super::{DataDirDumper, ReplicaDirectoryId, local_io_failure};
@@ -70,7 +71,7 @@ impl DataDirDumper<'_> {
         &self,
         groups: impl Iterator<Item = u64>,
     ) -> BTreeMap<u64, UnflushedEntries> {
-        let mut logs = groups.map(|group| (group, UnflushedEntries::default())).collect();
+        let mut logs = groups.map(|group| (group, UnflushedEntries::default())).collect_map();
         if self.disk.exists(&data_dir_layout::wal_dir(self.root))
             && let Err(error) = self.replay_wal(&mut logs)
         {

@@ -10,6 +10,7 @@ use client::{
 };
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
+use wire::collect_map::CollectMap;
 use wire::pb;
 
 use super::common_worker_state::{CommonWorkerState, STOPPED, WorkloadPartition};
@@ -280,7 +281,7 @@ impl GroupMember {
         let ends = reader.end_offsets(&partitions).await?;
         drop(reader);
         let mut remaining: BTreeMap<TopicPartition, u64> =
-            ends.into_iter().filter(|(partition, end)| starts.get(partition) != Some(end)).collect();
+            ends.into_iter().filter(|(partition, end)| starts.get(partition) != Some(end)).collect_map();
         while !remaining.is_empty() {
             let call = self.begin_poll();
             let polled = consumer.poll(self.spec.poll_timeout).await;

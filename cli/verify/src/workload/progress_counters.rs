@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use wire::collect_map::CollectMap;
+
 use super::spec::{WorkloadSpec, WorkloadTopic};
 
 /// Role of a worker.
@@ -81,7 +83,7 @@ impl WorkloadProgressSnapshot {
             WorkerRole::Observer | WorkerRole::Member | WorkerRole::QueueWorker => worker.successes,
         };
         let before: BTreeMap<u32, u64> =
-            earlier.workers.iter().map(|worker| (worker.worker, completed(worker))).collect();
+            earlier.workers.iter().map(|worker| (worker.worker, completed(worker))).collect_map();
         self.workers
             .iter()
             .filter(|current| completed(current) <= before.get(&current.worker).copied().unwrap_or(0))
@@ -128,7 +130,7 @@ impl ProgressCountersHandle {
             (0..topic.partitions)
                 .map(move |partition| ((name.clone(), partition), PartitionProgress::default()))
         };
-        let partitions = spec.topics.iter().flat_map(partitions).collect();
+        let partitions = spec.topics.iter().flat_map(partitions).collect_map();
         let current = WorkloadProgressSnapshot { workers: workers.collect(), partitions };
         Self { first_worker: spec.first_worker, current: Arc::new(Mutex::new(current)) }
     }

@@ -12,6 +12,7 @@ use engine::security::{
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 use wire::api_error::ApiError;
+use wire::collect_map::CollectMap;
 use wire::error_code::ErrorCode;
 use wire::scram::{Hash, ITERATIONS, SALT_BYTES, Verifier};
 
@@ -352,7 +353,7 @@ impl AccessLayer {
             }
             let security = self.security();
             let by_id: BTreeMap<String, AclRule> =
-                rules.into_iter().map(|rule| (acl_id(&rule), rule)).collect();
+                rules.into_iter().map(|rule| (acl_id(&rule), rule)).collect_map();
             let changed = by_id.into_iter().filter(|(id, _)| security.acls.contains_key(id) != add);
             let changed: Vec<(String, AclRule)> = changed.collect();
             let mut removed = changed.iter().filter_map(|(id, _)| security.acls.get(id));

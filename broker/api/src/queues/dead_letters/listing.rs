@@ -1,6 +1,5 @@
 //! Lists and counts the dead letters that have been neither redriven nor dropped.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,6 +8,7 @@ use engine::queue::QueueDefinition;
 use futures::future::{BoxFuture, join_all};
 use tokio::time::{Instant, timeout_at};
 use wire::api_error::ApiError;
+use wire::collect_map::CollectMap;
 use wire::error_code::ErrorCode;
 use wire::ids::{PartitionIndex, TopicPartition};
 
@@ -176,7 +176,7 @@ impl QueueLayer {
             true => self.leader_reports(&queue, &report_query, deadline).await,
             false => self.request_leader_reports(&image, &queue, &report_query, deadline).await,
         };
-        let statuses: BTreeMap<_, _> = reports.into_iter().flat_map(|report| report.partitions).collect();
+        let statuses = reports.into_iter().flat_map(|report| report.partitions).collect_map();
         if statuses.is_empty() && !is_in_use {
             let message = format!("topic {:?} is not the dead-letter topic of any queue", topic.name);
             return Err(ApiError::new(ErrorCode::NoDeadLetterTopic, message));

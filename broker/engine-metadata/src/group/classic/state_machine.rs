@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use wire::api_error::ApiError;
+use wire::collect_map::CollectMap;
 use wire::ids::MemberId;
 
 use super::requests::{ClassicJoinRequest, ClassicLeaveRequest, ClassicSyncRequest};
@@ -93,7 +94,7 @@ impl ClassicGroupMachine {
             protocol_type: stored.protocol_type.clone(),
             protocol: stored.protocol.clone(),
             leader: stored.leader,
-            members: stored.members.iter().map(|(id, details)| (*id, to_live_member(details))).collect(),
+            members: stored.members.iter().map(|(id, details)| (*id, to_live_member(details))).collect_map(),
             pending_members: BTreeMap::new(),
             last_write_sequence: 0,
             writes_in_flight: BTreeMap::new(),
@@ -170,7 +171,7 @@ impl ClassicGroupMachine {
             protocol_type: self.protocol_type.clone(),
             protocol: self.protocol.clone(),
             leader: self.leader,
-            members: members.collect(),
+            members: members.collect_map(),
         }
     }
 
@@ -389,7 +390,7 @@ impl ClassicGroupMachine {
         };
         member.pending_syncs.push(ticket);
         if self.leader == Some(id) && storing.is_none() {
-            let mut assignments: BTreeMap<MemberId, Vec<u8>> = request.assignments.into_iter().collect();
+            let mut assignments: BTreeMap<MemberId, Vec<u8>> = request.assignments.into_iter().collect_map();
             for (id, member) in &mut self.members {
                 member.details.assignment = assignments.remove(id).unwrap_or_default();
             }
@@ -727,7 +728,7 @@ impl ClassicGroupMachine {
         let id_prefixes =
             ids.filter_map(|id| Some((id, self.members.get(&id)?.details.id_prefix().to_owned())));
         JoinResult {
-            id_prefixes: id_prefixes.collect(),
+            id_prefixes: id_prefixes.collect_map(),
             generation: self.generation,
             protocol_type: self.protocol_type.clone(),
             protocol: self.protocol.clone(),

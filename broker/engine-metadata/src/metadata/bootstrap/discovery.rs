@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use uuid::Uuid;
+use wire::collect_map::CollectMap;
 use wire::ids::BrokerId;
 
 use super::paxos::BootstrapProposal;
@@ -78,7 +79,7 @@ pub(crate) async fn discover(
             (addr, DiscoveryReply::from_response(response, me))
         }
     });
-    Ok(DiscoveryRoundReplies { replies: join_all(requests).await.into_iter().collect() })
+    Ok(DiscoveryRoundReplies { replies: join_all(requests).await.into_iter().collect_map() })
 }
 
 /// Returns the addresses of the cluster members that are in contact with this broker. If the first broker of a cluster
@@ -165,7 +166,7 @@ impl DiscoveryRoundReplies {
             Some(DiscoveryReply::OtherBroker(info)) if is_available(info) => Some(info.broker.id),
             _ => None,
         });
-        let (others, seed_brokers) = (others.collect(), seed_brokers.collect());
+        let (others, seed_brokers) = (others.collect_map(), seed_brokers.collect());
         BootstrapPeers { me: Some(me), others, seed_brokers }
     }
 }

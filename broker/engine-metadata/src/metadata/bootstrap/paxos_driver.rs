@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use raft_store::ReplicaHostBroker;
 use uuid::Uuid;
+use wire::collect_map::CollectMap;
 use wire::ids::BrokerId;
 
 use super::discovery::{BootstrapPeer, BootstrapPeers};
@@ -53,7 +54,7 @@ pub(crate) async fn try_bootstrap(
         .initial_voters
         .iter()
         .map(|f| (f.metadata_replica.0, ReplicaHostBroker { broker: f.id.0 }))
-        .collect();
+        .collect_map();
     tracing::info!(cluster_id = %record.cluster_id, initial_voters = members.len(), "bootstrapping a new cluster");
     // A broker that completes another broker's attempt passes the same members and so initializes the same
     // group, which openraft allows.

@@ -20,6 +20,7 @@ use openraft::storage::RaftLogStorage;
 use raft_store::{BrokerStart, IdentityFileError, Payload, StartHistory, Wal, WalError};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
+use wire::collect_map::CollectMap;
 use wire::ids::{RaftGroupId, ReplicaId};
 
 use crate::metadata::command::{Command, decode_commands};
@@ -42,7 +43,7 @@ const REGISTER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Returns the starts that are registered in a metadata image.
 pub(crate) fn registered_starts(image: &MetadataImage) -> RegisteredIncarnations {
-    image.starts.values().map(|entry| ((entry.broker, entry.incarnation), entry.start())).collect()
+    image.starts.values().map(|entry| ((entry.broker, entry.incarnation), entry.start())).collect_map()
 }
 
 /// Returns the starts found in the metadata log, whether or not they are known to be committed. A broker only

@@ -21,6 +21,7 @@ use openraft::async_runtime::WatchReceiver;
 use raft_store::ReplicaHostBroker;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
+use wire::collect_map::CollectMap;
 use wire::ids::{BrokerId, RaftGroupId, TopicId};
 
 use super::command::Command;
@@ -197,13 +198,13 @@ async fn reconcile_once(core: &SharedMetadataContext, state: &mut ControllerStat
     let observe = |(id, health): (BrokerId, PeerHealth)| {
         (id, (effective_liveness(core, id, &health), health.hello.map(|hello| hello.directory_id)))
     };
-    let matched: BTreeMap<_, _> =
-        status.matched.iter().filter_map(|(replica, index)| Some((*replica, (*index)?))).collect();
+    let matched =
+        status.matched.iter().filter_map(|(replica, index)| Some((*replica, (*index)?))).collect_map();
     let retention = core.config.delete_retention;
     let view = ObservedClusterState {
         image: &image,
         me: core.broker_id(),
-        peers: health.into_iter().map(observe).collect(),
+        peers: health.into_iter().map(observe).collect_map(),
         levels: core.supported_levels(),
         low_on_disk: core.brokers_reporting(|broker| broker.low_on_disk),
         rejecting_writes: core.brokers_reporting(|broker| broker.rejects_writes),

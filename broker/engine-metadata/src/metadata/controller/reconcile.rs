@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use wire::collect_map::CollectMap;
 use wire::ids::{BrokerId, ReplicaId};
 
 use super::observed_state::{ObservedClusterState, is_current};
@@ -127,7 +128,7 @@ fn rebuild_lost_replicas(view: &ObservedClusterState<'_>, commands: &mut Vec<Com
     let targets = view.image.brokers.values().filter(|broker| {
         broker.lost_below.0 > 0 && broker.is_eligible() && !view.rejecting_writes.contains(&broker.id)
     });
-    let mut in_flight: BTreeMap<BrokerId, usize> = targets.map(|broker| (broker.id, 0)).collect();
+    let mut in_flight: BTreeMap<BrokerId, usize> = targets.map(|broker| (broker.id, 0)).collect_map();
     if in_flight.is_empty() {
         return;
     }

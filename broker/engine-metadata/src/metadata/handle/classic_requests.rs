@@ -10,6 +10,7 @@ use disk::locked;
 use tokio::time::Instant;
 use uuid::Uuid;
 use wire::api_error::ApiError;
+use wire::collect_map::CollectMap;
 use wire::error_code::ErrorCode;
 use wire::ids::{GroupId, MemberId};
 
@@ -278,7 +279,7 @@ impl Metadata {
     ) -> Result<BTreeMap<GroupId, (ClassicPhase, ClassicGroup)>, ApiError> {
         let table = lock_table(&self.core)?;
         let found = groups.iter().filter_map(|id| Some((id.clone(), table.groups.get(id)?)));
-        Ok(found.map(|(id, group)| (id, (group.phase(), group.to_stored()))).collect())
+        Ok(found.map(|(id, group)| (id, (group.phase(), group.to_stored()))).collect_map())
     }
 
     /// Returns the phase and protocol type of every active classic protocol group.
@@ -290,7 +291,7 @@ impl Metadata {
         let phase = |(id, group): (&GroupId, &ClassicGroupMachine)| {
             (id.clone(), (group.phase(), group.protocol_type().to_owned()))
         };
-        Ok(table.groups.iter().map(phase).collect())
+        Ok(table.groups.iter().map(phase).collect_map())
     }
 }
 

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
+use wire::collect_map::CollectMap;
 
 use super::schema_validation::{RecordPart, SchemaValidation, SubjectNameStrategy};
 use super::setting_table::{self as table, TIMESTAMP_TYPE, native_settings};
@@ -311,7 +312,7 @@ impl TopicConfig {
             TIMESTAMP_TYPE if overridden.contains(TIMESTAMP_TYPE) => (TIMESTAMP_TYPE, APPEND_TIME),
             key => (key, table::effective_value(overridden, key)),
         });
-        let mut all: BTreeMap<_, _> = values.map(|(key, value)| (key.to_owned(), value.to_owned())).collect();
+        let mut all = values.map(|(key, value)| (key.to_owned(), value.to_owned())).collect_map();
         all.extend(self.entries().into_iter().map(|(key, value)| (key.to_owned(), value)));
         all
     }

@@ -32,6 +32,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use disk::locked;
 use tokio::sync::Notify;
 use tokio::time::Instant;
+use wire::collect_map::CollectMap;
 use wire::ids::BrokerId;
 
 use crate::runtime::Clock;
@@ -364,7 +365,7 @@ impl ClusterTime {
         let skews = recent.map(|(broker, peer)| {
             (*broker, peer.clock.extrapolate(now).saturating_sub(reading.median.later))
         });
-        skews.filter(|(_, skew_ms)| skew_ms.unsigned_abs() > MAX_SKEW_MS).collect()
+        skews.filter(|(_, skew_ms)| skew_ms.unsigned_abs() > MAX_SKEW_MS).collect_map()
     }
 
     /// Encodes the payload of a heartbeat: the local clock (Unix time in milliseconds, little-endian `i64`),

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use wire::collect_map::CollectMap;
 
 /// Name of the gRPC listener.
 pub const GRPC_LISTENER: &str = "grpc";
@@ -31,6 +32,6 @@ impl AdvertisedListeners {
 impl<N: Into<String>, A: Into<String>> FromIterator<(N, A)> for AdvertisedListeners {
     fn from_iter<T: IntoIterator<Item = (N, A)>>(listeners: T) -> Self {
         let named = listeners.into_iter().map(|(name, address)| (name.into(), address.into()));
-        Self(named.filter(|(_, address): &(String, String)| !address.is_empty()).collect())
+        Self(named.filter(|(_, address): &(String, String)| !address.is_empty()).collect_map())
     }
 }

@@ -25,6 +25,7 @@ use std::time::Duration;
 use disk::locked;
 use tokio::sync::watch;
 use tokio::time::Instant;
+use wire::collect_map::CollectMap;
 use wire::ids::BrokerId;
 
 use super::handshake::Hello;
@@ -444,7 +445,7 @@ impl FailureDetector {
     /// Returns the health of all peers.
     pub(crate) fn health(&self) -> BTreeMap<BrokerId, PeerHealth> {
         let now = Instant::now();
-        locked(&self.peers).iter().map(|(broker, peer)| (*broker, peer.health(now))).collect()
+        locked(&self.peers).iter().map(|(broker, peer)| (*broker, peer.health(now))).collect_map()
     }
 
     pub(crate) fn hello(&self, broker: BrokerId) -> Option<Arc<Hello>> {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use disk::locked;
+use wire::collect_map::CollectMap;
 use wire::ids::{BrokerId, RaftGroupId};
 
 use super::link_graph::{LinkGraph, NetworkPosition, ResponsiveBroker};
@@ -130,7 +131,7 @@ impl ServiceMonitor {
         let config = self.peers.config;
         let duration =
             |link| self.broken_for.get(&link).copied().unwrap_or_default() + config.heartbeat_interval;
-        self.broken_for = graph.broken_links().into_iter().map(|link| (link, duration(link))).collect();
+        self.broken_for = graph.broken_links().into_iter().map(|link| (link, duration(link))).collect_map();
         let lasting =
             self.broken_for.iter().filter(|(_, time)| **time >= config.dead_timeout * LASTING_FAULT_TIMEOUTS);
         *locked(&self.peers.service.broken_links) = lasting.map(|(link, _)| *link).collect();

@@ -7,6 +7,7 @@ use mutant::Mutant;
 use partition_log::LogReader;
 use raft_store::CommittedLeaderId;
 use wire::api_error::ApiError;
+use wire::collect_map::CollectMap;
 use wire::error_code::ErrorCode;
 use wire::ids::Offset;
 use wire::record::keys;
@@ -31,7 +32,7 @@ pub(crate) async fn reject_outdated(
     };
     let guards = || requests.iter().filter_map(|request| request.guard.as_ref());
     let from = guards().map(|guard| guard.evaluated_at).min().unwrap_or(end);
-    let unwritten: EndsByKey = guards().map(|guard| (guard.key.clone(), Offset(0))).collect();
+    let unwritten: EndsByKey = guards().map(|guard| (guard.key.clone(), Offset(0))).collect_map();
     let mut ends = if from >= end || mutant::is_active(Mutant::ConditionNotRechecked) {
         unwritten
     } else {

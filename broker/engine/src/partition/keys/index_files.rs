@@ -8,6 +8,7 @@ use std::time::Duration;
 use key_index::{KeyIndex, KeyIndexConfig, KeyIndexError, KeyIndexLocation, remove_manifest};
 use raft_store::data_dir_layout;
 use tokio::time::sleep;
+use wire::collect_map::CollectMap;
 
 use super::indexed_replicas::replica_key;
 use super::log_anchor::read_anchor;
@@ -69,7 +70,7 @@ pub(super) async fn checkpoint(
         let logs =
             BTreeMap::from_iter(replicas.iter().map(|replica| (replica_key(replica), &replica.core().log)));
         let changed = index.changed_replicas().into_iter();
-        index.checkpoint(&changed.filter_map(|key| Some((key, read_anchor(logs.get(&key)?)?))).collect())
+        index.checkpoint(&changed.filter_map(|key| Some((key, read_anchor(logs.get(&key)?)?))).collect_map())
     });
     let saved = record_result(shared, "saving the key index", shared.env.io.run(job).await)?;
     shared.key_index.checkpointed.notify_one();

@@ -10,6 +10,7 @@ use disk::locked;
 use futures::future::{BoxFuture, join_all};
 use prost::Message;
 use tokio::time::{Instant, sleep};
+use wire::collect_map::CollectMap;
 use wire::ids::{BrokerId, Offset, RaftGroupId};
 
 use super::broker_key_index::PeerIndexReport;
@@ -65,7 +66,7 @@ pub(crate) async fn run(shared: Arc<PartitionManagerContext>) {
         let behind = replicas.iter().filter(|replica| is_index_behind(replica));
         let previous = locked(&shared.key_index.behind_since).clone();
         let since = |group| (group, previous.get(&group).copied().unwrap_or_else(Instant::now));
-        let behind_since = behind.map(|replica| since(replica.group())).collect();
+        let behind_since = behind.map(|replica| since(replica.group())).collect_map();
         *locked(&shared.key_index.behind_since) = behind_since;
         poll_followers(&shared, &replicas).await;
         if !replicas.is_empty() {
@@ -129,7 +130,7 @@ async fn poll_followers(shared: &PartitionManagerContext, replicas: &[Arc<Replic
     }
     let reports =
         join_all(followed.iter().map(|(broker, leaders)| poll_broker(shared, *broker, leaders))).await;
-    *locked(&shared.key_index.peers) = reports.into_iter().flatten().collect();
+    *locked(&shared.key_index.peers) = reports.into_iter().flatten().collect_map();
 }
 
 /// A follower's index is compared with the leader's log as of the request, because the follower's own log can be behind.

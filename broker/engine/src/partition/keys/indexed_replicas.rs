@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use key_index::ReplicaKey;
+use wire::collect_map::CollectMap;
 use wire::ids::Offset;
 
 use crate::partition::manager_context::PartitionManagerContext;
@@ -22,7 +23,7 @@ pub(super) fn indexed_replicas(shared: &PartitionManagerContext) -> BTreeMap<Rep
         replica.cleanup_policy().has_key_index && !replica.core().deleted.load(Ordering::Relaxed)
     };
     let with_key = |replica: Arc<Replica>| (replica_key(&replica), replica);
-    shared.replicas.all_by_group().into_iter().filter(is_indexed).map(with_key).collect()
+    shared.replicas.all_by_group().into_iter().filter(is_indexed).map(with_key).collect_map()
 }
 
 /// Returns the first offset that a lookup must scan.

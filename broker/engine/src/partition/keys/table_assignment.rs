@@ -7,6 +7,7 @@ use std::time::Duration;
 use key_index::{KeyIndex, KeyIndexError, Table, TableId};
 use openraft::async_runtime::WatchReceiver as _;
 use tokio::time::Instant;
+use wire::collect_map::CollectMap;
 use wire::ids::Offset;
 
 use super::index_state::IndexedPrefix;
@@ -52,7 +53,7 @@ impl TableAssignment {
         let replicas = indexed_replicas(shared);
         shared.key_index.replicas.send_replace(replicas.values().cloned().collect());
         self.records.retain_groups(&replicas.values().map(|replica| replica.group().0).collect());
-        let ends = replicas.iter().map(|(key, replica)| (*key, replica.last_stable_offset().0)).collect();
+        let ends = replicas.iter().map(|(key, replica)| (*key, replica.last_stable_offset().0)).collect_map();
         // The index's lock waits for lookups that are reading from the disk.
         let index = self.index.clone();
         let tables = shared.env.io.run(move || index.assign_tables(&ends)).await?;

@@ -8,6 +8,7 @@ use std::time::Duration;
 use openraft::async_runtime::WatchReceiver;
 use raft_store::{GroupReplicaId, ReplicaHostBroker};
 use tokio::time::Instant;
+use wire::collect_map::CollectMap;
 use wire::ids::ReplicaId;
 
 use super::unclean_recovery::{close_for_reopen, effective_members};
@@ -121,7 +122,7 @@ fn is_initializer(replica: &Replica, partition: &Partition) -> bool {
 /// Returns the initial membership of the group.
 fn initial_members(partition: &Partition) -> BTreeMap<u64, ReplicaHostBroker> {
     let members = partition.initial_members.iter();
-    members.map(|member| (member.id.0, ReplicaHostBroker { broker: member.broker.0 })).collect()
+    members.map(|member| (member.id.0, ReplicaHostBroker { broker: member.broker.0 })).collect_map()
 }
 
 async fn run_first_election(core: &SharedReplicaState, groups: &RaftGroups) {

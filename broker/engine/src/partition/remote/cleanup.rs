@@ -34,6 +34,7 @@ use partition_log::RemoteSegmentList;
 use remote_log::SegmentName;
 use tokio::time::Instant;
 use wire::api_error::ApiError;
+use wire::collect_map::CollectMap;
 use wire::ids::Offset;
 
 use super::connection::RemoteAccess;
@@ -141,8 +142,7 @@ impl ObjectCleanup<'_> {
         // Segments leave the list only at its front.
         let previous = self.previous_list.segments().iter().map(SegmentName::from);
         let obsolete = previous.take_while(|name| !name.is_in(&list)).chain(recent_uploads.drain(..));
-        let mut candidates: BTreeMap<_, _> =
-            found.into_iter().map(|name| (name, UnlistedSegment::Unknown)).collect();
+        let mut candidates = found.into_iter().map(|name| (name, UnlistedSegment::Unknown)).collect_map();
         candidates.extend(obsolete.map(|name| (name, UnlistedSegment::Obsolete)));
         candidates.retain(|name, _| !name.is_in(&list) && !self.fenced.contains_key(name));
         self.previous_list = list;

@@ -16,6 +16,7 @@ use remote_log::{descriptions_dir, topic_dir};
 use tokio::time::Instant;
 use uuid::Uuid;
 use wire::api_error::ApiError;
+use wire::collect_map::CollectMap;
 use wire::ids::TopicId;
 
 use super::connection::{RemoteAccess, RemoteStorage, with_timeout};
@@ -42,7 +43,7 @@ pub(crate) fn spawn(remote: Arc<RemoteStorage>, tasks: &TaskScope) {
             });
             let with_time =
                 |topic: TopicId| (topic, empty_since.get(&topic).copied().unwrap_or_else(Instant::now));
-            *empty_since = empty.into_iter().map(with_time).collect();
+            *empty_since = empty.into_iter().map(with_time).collect_map();
             if remote.metadata.image().brokers.values().any(|broker| broker.fenced) {
                 empty_since.clear();
             }

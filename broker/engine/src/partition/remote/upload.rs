@@ -16,6 +16,7 @@ use partition_log::{LogError, LogReader, MAX_REMOTE_SEGMENTS, RemoteSegment, Upl
 use remote_log::{EncodedObject, SegmentName, SegmentWriter};
 use tokio::time::Instant;
 use wire::api_error::ApiError;
+use wire::collect_map::CollectMap;
 use wire::error_code::ErrorCode;
 
 use super::cleanup;
@@ -167,8 +168,7 @@ impl<'a> SegmentUpload<'a> {
         let (remote, store) = (&self.leader.remote, &self.access.store);
         let dir = name.dir(&self.leader.partition_dir(&self.access));
         let files = remote.request(store.list_files(dir.clone())).await?;
-        let listed: BTreeMap<_, _> =
-            files.iter().map(|file| (format!("{dir}/{}", file.name), file.bytes)).collect();
+        let listed = files.iter().map(|file| (format!("{dir}/{}", file.name), file.bytes)).collect_map();
         let acknowledged = std::mem::take(&mut *locked(&self.acknowledged));
         for (object, bytes) in acknowledged {
             // In some stores, listings lag behind writes.

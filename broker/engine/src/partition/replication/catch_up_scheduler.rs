@@ -11,6 +11,7 @@ use std::time::Duration;
 use disk::locked;
 use tokio::sync::Notify;
 use tokio::time::Instant;
+use wire::collect_map::CollectMap;
 use wire::ids::{BrokerId, RaftGroupId, ReplicaId};
 
 /// The number of replicas that copy at a time. One source gets only some of these turns, so that a leader that stops
@@ -182,8 +183,11 @@ impl CatchUpScheduler {
 
 impl SchedulerState {
     fn assign_turns(&mut self) {
-        let candidates: BTreeMap<_, _> =
-            self.queues.values().flat_map(|queue| queue.iter().take(MAX_ACTIVE_COPIES_PER_SOURCE)).collect();
+        let candidates = self
+            .queues
+            .values()
+            .flat_map(|queue| queue.iter().take(MAX_ACTIVE_COPIES_PER_SOURCE))
+            .collect_map();
         self.active.clear();
         for (priority, turn_assigned) in candidates.into_iter().take(MAX_ACTIVE_COPIES) {
             self.active.insert(*priority);

@@ -9,6 +9,7 @@ use partition_log::LogReader;
 use prost::Message;
 use tokio::sync::Notify;
 use tokio::time::Instant;
+use wire::collect_map::CollectMap;
 use wire::ids::{LeaderEpoch, Offset, ReplicaId};
 
 use super::report::{FindingState, ScrubFinding};
@@ -94,7 +95,7 @@ impl ReplicaDamage {
     }
 
     pub(super) fn damaged_segments(&self) -> BTreeMap<u64, DamagedSegment> {
-        locked(&self.tables).confirmed.iter().map(|(base, segment)| (base.0, segment.clone())).collect()
+        locked(&self.tables).confirmed.iter().map(|(base, segment)| (base.0, segment.clone())).collect_map()
     }
 
     pub(crate) fn findings(&self) -> Vec<ScrubFinding> {

@@ -1,12 +1,11 @@
 //! Protobuf conversions for queue settings and seek requests.
 
-use std::collections::BTreeMap;
-
 use api::{
     Backoff, PushSettings, PutQueueRequest, QueueSettings, QueueStartPosition, ResetTarget, Secret,
     SeekQueueRequest, WebhookConnectionOptions,
 };
 use wire::api_error::ApiError;
+use wire::collect_map::CollectMap;
 use wire::ids::Offset;
 use wire::pb;
 use wire::pb::seek_queue_request::To;
@@ -101,7 +100,7 @@ fn push_to_proto(push: &PushSettings) -> pb::PushSettings {
     let PushSettings { url, secrets: _, headers, batch, rate, timeout_ms, terms, decode } = push;
     let WebhookConnectionOptions { max_in_flight, connect_timeout_ms, probe_every_ms } = terms;
     // Omit header values, which may be secrets.
-    let headers: BTreeMap<_, _> = headers.keys().map(|name| (name.clone(), String::new())).collect();
+    let headers = headers.keys().map(|name| (name.clone(), String::new())).collect_map();
     pb::PushSettings {
         url: Some(url.clone()),
         headers,

@@ -11,6 +11,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::time::Instant;
 use wire::api_error::ApiError;
+use wire::collect_map::CollectMap;
 use wire::error_code::ErrorCode;
 use wire::ids::{BrokerId, Offset, TopicPartition};
 use wire::place::LogPosition;
@@ -239,7 +240,7 @@ async fn plan_search(
         range.end =
             cursor.next_offset(tp, id_prefix).map_or(range.end, |end| end.min(range.end)).max(range.start);
     }
-    let gaps = ranges.keys().map(|tp| (tp.clone(), api.records.offset_gaps(tp))).collect();
+    let gaps = ranges.keys().map(|tp| (tp.clone(), api.records.offset_gaps(tp))).collect_map();
     Ok((
         UnsearchedOffsetRanges {
             ranges,

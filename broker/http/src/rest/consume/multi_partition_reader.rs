@@ -25,6 +25,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::time::Instant;
 use wire::api_error::ApiError;
+use wire::collect_map::CollectMap;
 use wire::error_code::ErrorCode;
 use wire::ids::{BrokerId, Offset, PartitionIndex, TopicPartition};
 
@@ -147,7 +148,7 @@ impl MultiPartitionReader {
     pub(crate) fn remaining_ranges(&self) -> BTreeMap<TopicPartition, Range<u64>> {
         let to_range =
             |(tp, state): (&TopicPartition, &PartitionReadState)| Some((tp.clone(), state.next..state.end?));
-        self.partitions.iter().filter_map(to_range).collect()
+        self.partitions.iter().filter_map(to_range).collect_map()
     }
 
     /// Returns true if the partition is being read and `offset` is at or beyond its last known high

@@ -12,6 +12,7 @@ use api::{
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::Instant;
 use wire::api_error::ApiError;
+use wire::collect_map::CollectMap;
 use wire::error_code::ErrorCode;
 use wire::ids::{MemberEpoch, Offset, TopicPartition};
 
@@ -83,7 +84,7 @@ impl UncommittedAckedOffsets {
     /// Drops the acknowledgements of newly assigned partitions, because their offsets may have been reset.
     fn drop_reassigned(&self, before: &[AssignedPartition], current: &[AssignedPartition]) {
         let before: BTreeMap<&TopicPartition, MemberEpoch> =
-            before.iter().map(|assigned| (&assigned.topic_partition, assigned.assigned_epoch)).collect();
+            before.iter().map(|assigned| (&assigned.topic_partition, assigned.assigned_epoch)).collect_map();
         let mut pending = self.pending();
         for assigned in current
             .iter()

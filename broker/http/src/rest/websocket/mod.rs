@@ -26,6 +26,7 @@ use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 use tokio_tungstenite::tungstenite::{Error as SocketError, Message};
 use tokio_util::sync::CancellationToken;
 use wire::api_error::ApiError;
+use wire::collect_map::CollectMap;
 use wire::error_code::ErrorCode;
 use wire::ids::{MemberEpoch, TopicPartition};
 use wire::place::LogPosition;
@@ -502,8 +503,10 @@ impl WebSocketSession {
     ) -> Result<(), HttpProblem> {
         let assignment = member_state.map(|member_state| member_state.assignment).unwrap_or_default();
         let assigned = if assignment.paused { Vec::new() } else { assignment.partitions };
-        let kept: BTreeMap<&TopicPartition, MemberEpoch> =
-            assigned.iter().map(|partition| (&partition.topic_partition, partition.assigned_epoch)).collect();
+        let kept: BTreeMap<&TopicPartition, MemberEpoch> = assigned
+            .iter()
+            .map(|partition| (&partition.topic_partition, partition.assigned_epoch))
+            .collect_map();
         let revoked: Vec<TopicPartition> = self
             .owned
             .iter()

@@ -14,6 +14,7 @@ use engine::queue::QueueSettings;
 use futures::StreamExt as _;
 use futures::future::join_all;
 use tokio::time::{Instant, timeout_at};
+use wire::collect_map::CollectMap;
 use wire::ids::{BrokerId, GroupId, PartitionIndex, TopicIdPartition, TopicPartition};
 
 use super::cluster_facts::{self, BrokerStatuses};
@@ -438,7 +439,7 @@ fn incomplete_report_notes(statuses: &BrokerStatuses) -> Vec<String> {
 }
 
 fn group_to_facts(described: GroupDescription) -> Group {
-    let members: BTreeMap<_, _> = described.members.iter().map(|entry| (entry.id, &entry.member)).collect();
+    let members = described.members.iter().map(|entry| (entry.id, &entry.member)).collect_map();
     let partitions = described.partitions.iter().map(|partition| {
         let owner = partition.owner.and_then(|id| members.get(&id)).map(|member| member.client_id.clone());
         let committed = partition.committed.as_ref();
@@ -466,7 +467,7 @@ fn group_to_facts(described: GroupDescription) -> Group {
     });
     Group {
         paused: described.summary.paused,
-        partitions: partitions.collect(),
+        partitions: partitions.collect_map(),
         members: described
             .members
             .iter()

@@ -17,6 +17,7 @@ use engine::transaction::INTERNAL_ID_PREFIX;
 use futures::StreamExt as _;
 use futures::future::{OptionFuture, join_all};
 use tokio::time::{Instant, timeout_at};
+use wire::collect_map::CollectMap;
 use wire::ids::{BrokerId, Offset, RaftGroupId, TopicPartition};
 use wire::record::decode_records;
 
@@ -81,7 +82,7 @@ impl Api {
             broker.remote_storage_problem = tiering.storage.problem;
             broker.quarantined_remote_partitions = tiering.storage.quarantined_partitions;
             broker.shares_remote_storage = tiering.storage.is_shared;
-            facts.tiering_problems = tiering.problems.into_iter().take(MAX_TIERING_PROBLEMS).collect();
+            facts.tiering_problems = tiering.problems.into_iter().take(MAX_TIERING_PROBLEMS).collect_map();
         }
         facts.brokers.insert(self.access.broker_id.0, broker);
         for broker in self.conflicting_brokers() {
@@ -131,7 +132,7 @@ impl Api {
             Err(ClockUncertainty::LocalSkew(skew_ms)) => Some((self.access.broker_id, skew_ms)),
             _ => None,
         };
-        time.skewed_peers().into_iter().chain(own).collect()
+        time.skewed_peers().into_iter().chain(own).collect_map()
     }
 
     async fn broker_facts(&self) -> Broker {
@@ -193,7 +194,7 @@ impl Api {
             free: space.free,
             total: space.total,
             reserve: reserve.bytes_for(space.total),
-            topics: largest.into_iter().collect(),
+            topics: largest.into_iter().collect_map(),
             all_topics,
             deleted,
             log: parts.wal.pressure().outstanding,
@@ -218,7 +219,7 @@ impl Api {
             }
             Some((broker.0, u64::try_from(fastest?.as_micros()).unwrap_or(u64::MAX)))
         });
-        join_all(pings).await.into_iter().flatten().collect()
+        join_all(pings).await.into_iter().flatten().collect_map()
     }
 
     fn partition_facts(&self, replica: &Arc<Replica>) -> Partition {

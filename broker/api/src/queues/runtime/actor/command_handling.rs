@@ -7,6 +7,7 @@ use engine::queue::{AckChange, AckState, OffsetRanges, QueueDefinition, QueueDis
 use mutant::Mutant;
 use tokio::time::Instant;
 use wire::api_error::ApiError;
+use wire::collect_map::CollectMap;
 use wire::error_code::ErrorCode;
 use wire::ids::{TopicIdPartition, TopicPartition};
 
@@ -300,7 +301,7 @@ impl QueueTask {
             let tp = TopicPartition { topic: partition.topic.to_string(), partition: partition.id.partition };
             (tp, (status, acked))
         };
-        self.partitions.values().map(status_of).collect()
+        self.partitions.values().map(status_of).collect_map()
     }
 }
 

@@ -9,6 +9,7 @@ use engine::partition::Replica;
 use engine::queue::{DispatchedRecord, DispatcherInputRecord, QueueDefinition, QueueMode};
 use futures::future::join_all;
 use wire::api_error::ApiError;
+use wire::collect_map::CollectMap;
 use wire::error_code::ErrorCode;
 use wire::ids::{LeaderEpoch, TopicId, TopicIdPartition};
 use wire::limits::BATCH_BYTES_MAX;
@@ -125,7 +126,7 @@ impl PendingLeasedDelivery {
                 .await?;
         let read_bytes = loaded.iter().map(|record| DispatcherInputRecord::size(record)).sum::<usize>();
         let loaded: BTreeMap<u64, Arc<OwnedRecord>> =
-            loaded.into_iter().map(|record| (record.offset.0, record)).collect();
+            loaded.into_iter().map(|record| (record.offset.0, record)).collect_map();
         let (scanned, deferred) = missing.split_at(scanned);
         // A record after a deferred one may have the same key and must not overtake it.
         let cached = self.records.iter().filter_map(|leased| leased.record.as_ref());
@@ -192,7 +193,7 @@ fn first_overflowing_offset(
     if used_bytes + added_bytes <= BATCH_BYTES_MAX {
         return None;
     }
-    for (offset, size) in sizes.collect::<BTreeMap<_, _>>() {
+    for (offset, size) in sizes.collect_map() {
         if used_bytes > 0 && used_bytes + size > BATCH_BYTES_MAX {
             return Some(offset);
         }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use engine::queue::{OffsetRanges, QueueId};
+use wire::collect_map::CollectMap;
 use wire::ids::{LeaderEpoch, TopicId, TopicIdPartition, TopicPartition};
 use wire::record::OwnedRecord;
 
@@ -45,7 +46,7 @@ impl DeliveredPartitionRecords {
         for DeliveredRecord { record, .. } in &self.records {
             offsets.add(record.offset.0, record.offset.0 + 1);
         }
-        let runs: BTreeMap<u64, u64> = offsets.iter().collect();
+        let runs: BTreeMap<u64, u64> = offsets.iter().collect_map();
         self.records.iter().map(move |delivered| {
             let offset = delivered.record.offset.0;
             let run =

@@ -13,6 +13,7 @@ use engine::queue::{QueueDefinition, QueueId};
 use engine::runtime::TaskScope;
 use tokio::sync::watch;
 use tokio::time::Instant;
+use wire::collect_map::CollectMap;
 use wire::ids::{BrokerId, GroupId, TopicIdPartition};
 
 use crate::queues::runtime::actor::QueueTask;
@@ -110,7 +111,7 @@ impl QueueLayer {
         let by_topic: BTreeMap<&str, &[LocalLeaderPartition]> = led
             .chunk_by(|a, b| a.1 == b.1)
             .filter_map(|partitions| Some((&*partitions.first()?.1, partitions)))
-            .collect();
+            .collect_map();
         for queue in queues.values() {
             let local = subscribed_partitions(image, &queue.settings.topics, &by_topic);
             if queue.settings.push.is_some() && !local.is_empty() {
@@ -240,7 +241,7 @@ fn subscribed_partitions(
 }
 
 fn all_queues(image: &MetadataImage) -> BTreeMap<QueueId, Arc<QueueDefinition>> {
-    image.queues.values().cloned().chain(internal_queues(image)).map(|queue| (queue.id, queue)).collect()
+    image.queues.values().cloned().chain(internal_queues(image)).map(|queue| (queue.id, queue)).collect_map()
 }
 
 /// The internal queues: the one for delayed records, and one per dead-letter topic.

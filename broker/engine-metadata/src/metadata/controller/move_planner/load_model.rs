@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use wire::collect_map::CollectMap;
 use wire::ids::{BrokerId, RaftGroupId, TopicId};
 
 use crate::metadata::controller::broker_load::ClusterLoad;
@@ -49,8 +50,8 @@ impl<'a> LoadModel<'a> {
             replica_counts: ReplicaCountsByBroker::without_purgeable(image),
             mean: (mean(|load| load.bytes, MIN_MEAN_BYTES), mean(|load| load.rate, MIN_MEAN_RATE)),
             mean_disk_size: disks.clone().sum::<u64>() / (disks.count() as u64).max(1),
-            replica_loads: image.brokers.keys().map(|broker| (*broker, 0)).collect(),
-            leader_loads: image.brokers.keys().map(|broker| (*broker, 0)).collect(),
+            replica_loads: image.brokers.keys().map(|broker| (*broker, 0)).collect_map(),
+            leader_loads: image.brokers.keys().map(|broker| (*broker, 0)).collect_map(),
             topic_replicas: BTreeMap::new(),
             incoming: BTreeMap::new(),
         };

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use wire::collect_map::CollectMap;
 use wire::ids::{BrokerId, RaftGroupId, ReplicaId};
 
 use super::load_model::LoadModel;
@@ -82,7 +83,7 @@ impl<'a> MovePlanner<'a> {
             _ => None,
         });
         let weights = LoadModel::new(input.image, input.loads);
-        let reassignments = reassignments.collect();
+        let reassignments = reassignments.collect_map();
         Self { input, weights, reassignments, moves_in_flight, small_rebuilds, commands: Vec::new() }
     }
 

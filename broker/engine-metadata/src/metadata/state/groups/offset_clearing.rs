@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use wire::collect_map::CollectMap;
 use wire::ids::{GroupId, TopicIdPartition};
 
 use crate::group::{NO_OFFSET, is_negative};
@@ -46,8 +47,8 @@ impl MetadataState {
         }
         if keeps_values {
             let committed = partitions.iter().filter_map(|tp| Some((*tp, stored(*tp)?.0.cast_signed())));
-            let offsets: BTreeMap<_, _> =
-                committed.chain(self.image.negative_offsets(id)).take(MAX_NEGATIVE_OFFSETS).collect();
+            let offsets =
+                committed.chain(self.image.negative_offsets(id)).take(MAX_NEGATIVE_OFFSETS).collect_map();
             self.set_group_field(id, NEGATIVE_OFFSETS_TAG, &offsets);
         }
         self.image.consumer_groups.remove_offsets(id, &partitions);

@@ -5,6 +5,7 @@ use std::ops::Range;
 
 use tokio::time::Instant;
 use wire::api_error::ApiError;
+use wire::collect_map::CollectMap;
 use wire::ids::TopicPartition;
 use wire::place::LogPosition;
 
@@ -78,7 +79,7 @@ impl MultiPartitionReader {
         let timestamps: BTreeMap<TopicPartition, i64> = tps
             .iter()
             .filter_map(|tp| Some((tp.clone(), cursor.start_timestamp(tp, id_prefix(tp))?)))
-            .collect();
+            .collect_map();
         let mut cursor = cursor.clone();
         if !timestamps.is_empty() {
             let context = self.context.with_deadline(Instant::now() + REQUEST_TIMEOUT);
