@@ -9,7 +9,7 @@ const WINDOW: Duration = Duration::from_millis(100);
 /// The longest that one worker stays busy without help. A suspended worker wakes up at this interval to check that.
 const MAX_BUSY_PERIOD: Duration = Duration::from_millis(10);
 /// Each busy period saves about one wake-up, so fewer would not repay those checks.
-const MIN_PERIODS_PER_SECOND: f64 = 300.0;
+const MIN_PERIODS_PER_SECOND: f64 = 500.0;
 /// The CPU time of the whole process, in cores. A single client that waits for each write stays below it on any machine,
 /// because the client and the disk take their turns too.
 const MAX_CPU_LOAD: f64 = 0.75;
@@ -31,11 +31,18 @@ struct LoadWindow {
     busy_periods: u32,
     cpu_time_at_start: Duration,
     time_in_long_periods: Duration,
+    is_discarded: bool,
 }
 
 impl LoadWindow {
     fn new(started_at: Instant, cpu_time_at_start: Duration) -> Self {
-        Self { started_at, busy_periods: 0, cpu_time_at_start, time_in_long_periods: Duration::ZERO }
+        Self {
+            started_at,
+            busy_periods: 0,
+            cpu_time_at_start,
+            time_in_long_periods: Duration::ZERO,
+            is_discarded: false,
+        }
     }
 }
 
@@ -72,6 +79,11 @@ impl WorkerLoadMonitor {
         true
     }
 
+    /// Gives no result for the current window. Many resuming workers would look like a load, even on an idle broker.
+    pub(super) fn discard_window(&mut self) {
+        self.window.is_discarded = true;
+    }
+
     /// Returns whether one worker was enough, if the window is over and no worker is awake.
     pub(super) fn finish_window(
         &mut self,
@@ -84,11 +96,11 @@ impl WorkerLoadMonitor {
         }
         let window = std::mem::replace(&mut self.window, LoadWindow::new(now, cpu_time()));
         let used = self.window.cpu_time_at_start.saturating_sub(window.cpu_time_at_start);
-        Some(
+        (!window.is_discarded).then(|| {
             f64::from(window.busy_periods) >= MIN_PERIODS_PER_SECOND * length.as_secs_f64()
                 && used <= length.mul_f64(MAX_CPU_LOAD)
-                && window.time_in_long_periods <= length.mul_f64(MAX_SHARE_OF_LONG_PERIODS),
-        )
+                && window.time_in_long_periods <= length.mul_f64(MAX_SHARE_OF_LONG_PERIODS)
+        })
     }
 
     /// Returns `None` if the spare workers must resume, because the remaining one has been busy or asleep for too long.
@@ -124,7 +136,28 @@ mod tests {
         assert_eq!(is_one_worker_enough(200, MS / 4, 0.5), Some(true));
         assert_eq!(is_one_worker_enough(200, MS / 4, 0.9), Some(false), "the load is high");
         assert_eq!(is_one_worker_enough(10, MS / 4, 0.1), Some(false), "the broker is almost idle");
-        assert_eq!(is_one_worker_enough(40, MS * 9 / 4, 0.1), Some(false), "the periods are long");
+        assert_eq!(is_one_worker_enough(0, MS, 0.0), Some(false), "the broker is idle");
+    }
+
+    #[test]
+    fn long_period_needs_more_workers_and_a_discarded_window_has_no_result() {
+        let start = Instant::now();
+        let mut monitor = WorkerLoadMonitor::new(1, start);
+        let mut judge = |number, first_period, is_discarded| {
+            let now = start + WINDOW * number;
+            monitor.record_wakeup(0, now);
+            for _ in 0..200 {
+                monitor.record_wakeup(0, now + first_period);
+                monitor.record_sleep(0, now + first_period);
+            }
+            if is_discarded {
+                monitor.discard_window();
+            }
+            monitor.finish_window(now + WINDOW, || Duration::ZERO)
+        };
+        assert_eq!(judge(0, MS * 6, false), Some(false));
+        assert_eq!(judge(1, MS, true), None);
+        assert_eq!(judge(2, MS, false), Some(true));
     }
 
     #[test]

@@ -95,12 +95,12 @@ impl SpareWorkers {
 
     /// Leaves the other tasks of the current worker to the remaining workers, so that the caller can block it.
     fn release_queued_tasks(&self) {
-        let runtime = Handle::current();
-        // This call lets other workers steal even the task that would run next. It also offers the worker to the current
-        // runtime. The caller must not block inside it, because a standby thread could accept an earlier offer.
+        let workers = Handle::current();
+        // `block_in_place` lets other workers steal even the task that would run next, and the empty task wakes one of them.
+        // It also offers this worker to the entered runtime, which is why that is the closed one. The wait must be outside
+        // of `block_in_place`, where a standby thread could accept the offer of an earlier file system call.
         let _context = self.closed_runtime.enter();
-        // The empty task wakes a worker.
-        tokio::task::block_in_place(|| drop(runtime.spawn(async {})));
+        tokio::task::block_in_place(|| drop(workers.spawn(async {})));
     }
 
     fn suspend_current_worker(&self, number: u64) {
@@ -122,6 +122,7 @@ impl SpareWorkers {
 
     fn resume(&self, state: &mut SuspensionState) {
         state.current = None;
+        state.load.discard_window();
         self.resumed.notify_all();
     }
 }

@@ -9,18 +9,46 @@ fn spare_workers(workers: usize) -> Arc<SpareWorkers> {
     Arc::new(SpareWorkers::new(workers, || Duration::ZERO).unwrap())
 }
 
+fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
+    let deadline = Instant::now() + DEADLINE;
+    while !condition() {
+        assert!(Instant::now() < deadline, "timed out until {description}");
+        std::thread::yield_now();
+    }
+}
+
+fn parked_workers() -> usize {
+    let metrics = Handle::current().metrics();
+    (0..metrics.num_workers()).filter(|worker| metrics.worker_park_unpark_count(*worker) % 2 == 1).count()
+}
+
+/// Returns a monitor whose window is over, and had many short busy periods.
+fn monitor_after_light_load(workers: usize) -> WorkerLoadMonitor {
+    let start = Instant::now() - Duration::from_secs(1);
+    let mut monitor = WorkerLoadMonitor::new(workers, start);
+    (0..workers).for_each(|worker| monitor.record_sleep(worker, start));
+    for _ in 0..10_000 {
+        monitor.record_wakeup(0, start);
+        monitor.record_sleep(0, start);
+    }
+    monitor
+}
+
 #[test]
-fn suspended_workers_resume_when_the_remaining_one_blocks() {
+fn workers_are_suspended_after_a_light_load_and_resume_when_the_remaining_one_blocks() {
     const WORKERS: usize = 4;
     let (spares, mut builder) = (spare_workers(WORKERS), Builder::new_multi_thread());
     spares.clone().observe(&mut builder);
     let runtime = builder.worker_threads(WORKERS).build().unwrap();
+    let handle = runtime.handle().clone();
+    let _context = handle.enter();
     for _ in 0..3 {
-        let number = locked(&spares.state).start_suspension();
-        runtime.block_on(async { spares.spawn_suspending_tasks(number) });
-        while !locked(&spares.state).has_watcher {
-            std::thread::yield_now();
-        }
+        wait_until("all workers are idle", || parked_workers() == WORKERS);
+        let mut state = locked(&spares.state);
+        (state.load, state.has_watcher) = (monitor_after_light_load(WORKERS), false);
+        drop(state);
+        runtime.spawn(async {});
+        wait_until("a worker is suspended", || locked(&spares.state).has_watcher);
         // These tasks finish only if all workers run them at once.
         let (barrier, (done, finished)) = (Arc::new(Barrier::new(WORKERS)), mpsc::channel());
         for _ in 0..WORKERS {
@@ -29,6 +57,7 @@ fn suspended_workers_resume_when_the_remaining_one_blocks() {
         }
         let all_finished = (0..WORKERS).all(|_| finished.recv_timeout(DEADLINE).is_ok());
         if !all_finished {
+            // Dropping the runtime would wait for the blocked workers.
             runtime.shutdown_background();
             panic!("a worker is still suspended");
         }
@@ -39,11 +68,9 @@ fn suspended_workers_resume_when_the_remaining_one_blocks() {
 fn task_that_would_run_next_on_a_suspended_worker_moves_to_another() {
     let (spares, runtime) =
         (spare_workers(2), Builder::new_multi_thread().worker_threads(2).build().unwrap());
-    // An idle worker does not look for tasks on its own.
-    while (0..2).any(|worker| runtime.metrics().worker_park_unpark_count(worker).is_multiple_of(2)) {
-        std::thread::yield_now();
-    }
     let suspended = runtime.spawn(async move {
+        // A parked worker does not look for tasks on its own.
+        wait_until("the other worker is idle", || parked_workers() == 1);
         let (done, finished) = mpsc::channel();
         Handle::current().spawn(async move { done.send(()) });
         spares.release_queued_tasks();
@@ -70,13 +97,14 @@ fn earlier_offer_does_not_take_over_a_suspended_worker() {
         suspended.suspend_current_worker(number);
     });
     locked(&spares.state).load.record_sleep(1, Instant::now());
-    while locked(&spares.state).load.finish_window(Instant::now(), || Duration::ZERO).is_none() {
-        std::thread::yield_now();
-    }
+    wait_until("the worker is suspended", || {
+        locked(&spares.state).load.finish_window(Instant::now(), || Duration::ZERO).is_some()
+    });
     let (done, offer_declined) = mpsc::channel();
     standby.spawn_blocking(move || done.send(()));
     drop(end_watch);
     let result = offer_declined.recv_timeout(DEADLINE);
     spares.resume(&mut locked(&spares.state));
+    standby.shutdown_background();
     assert_eq!(result, Ok(()), "the standby's thread has become a worker");
 }

@@ -27,7 +27,7 @@ pub(super) enum Suite {
     Production,
     /// Doubles one parameter of a load at a time, and flags jumps in latency or CPU time; requires Go
     Sweep,
-    /// Instructions, allocations, system calls and context switches per record; requires Go, Valgrind, Linux `perf`
+    /// Instructions, allocations, system calls and thread wake-ups per record; requires Go, Valgrind, Linux `perf`
     /// and root
     Counts,
     /// Resource cost of partitions: 0 to 1,000 on three brokers (idle, low rate and full load) and 10,000 on

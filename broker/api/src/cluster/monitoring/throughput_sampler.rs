@@ -10,7 +10,6 @@ use engine::runtime::TaskScope;
 use futures::future::{BoxFuture, join_all};
 use tokio::time::Instant;
 use wire::api_error::ApiError;
-use wire::collect_map::CollectMap;
 use wire::ids::{BrokerId, Offset, RaftGroupId};
 use wire::limits::OFFSET_GAP_MIN;
 
@@ -100,7 +99,7 @@ impl Api {
             };
             (group, previous.with_interval(records, bytes))
         };
-        state.rates = appended.into_iter().map(update_rate).collect_map();
+        state.rates = appended.into_iter().map(update_rate).collect();
         let counts @ [records_in, bytes_in, records_out, bytes_out] = totals.since(state.totals);
         state.history.push_back(TrafficSample {
             time_ms,

@@ -39,7 +39,7 @@ pub(crate) const JOBS: u8 = 14;
 pub(crate) const CLASSIC: u8 = 15;
 
 /// Envelope kind of a snapshot section with producer transactions.
-pub const TRANSACTIONS: u8 = 16;
+pub(crate) const TRANSACTIONS: u8 = 16;
 /// Envelope kind of a snapshot section of the schema registry.
 pub(crate) const SCHEMAS: u8 = 17;
 /// Envelope kind of a snapshot section with mirrors or topic roles.

@@ -58,6 +58,7 @@ pub struct EncodedMetadataSnapshot {
 
 /// Reads and writes the files in the snapshot directory.
 #[derive(Debug, Clone)]
+#[doc(hidden)]
 pub struct SnapshotStore {
     disk: Arc<dyn Disk>,
     io: BlockingIoRunner,

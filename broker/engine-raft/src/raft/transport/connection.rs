@@ -45,7 +45,7 @@ const MAX_KEPT_BUFFER_BYTES: usize = 2 << 20;
 const MIN_READ_BYTES: usize = 16 << 10;
 /// A frame that takes longer than this to arrive reports its progress at this interval.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(50);
-/// If no other task used a yield to add a frame, this many single frames are sent without one.
+/// If only one frame is queued after a yield, this many single frames are sent without a yield.
 const SENDS_AFTER_USELESS_YIELD: u32 = 7;
 
 /// Identifies one of the two connections of a link.

@@ -5,7 +5,6 @@ use disk::framed_file::{read_framed, write_framed};
 use disk::locked;
 use prost::Message as _;
 use raft_store::data_dir_layout::scrub_progress_file;
-use wire::collect_map::CollectMap;
 use wire::ids::Offset;
 
 use super::broker_state::StoredScrubProgress;
@@ -47,10 +46,8 @@ pub(super) async fn save(shared: &PartitionManagerContext) -> Result<(), ScrubEr
     let assigned = shared.metadata.image().local_replicas(shared.broker);
     let current = {
         let mut stored = locked(&shared.scrub.stored);
-        stored.replicas = assigned
-            .iter()
-            .filter_map(|local| stored.replicas.remove_entry(&local.replica.id.0))
-            .collect_map();
+        stored.replicas =
+            assigned.iter().filter_map(|local| stored.replicas.remove_entry(&local.replica.id.0)).collect();
         stored.clone()
     };
     if saved.as_ref().is_some_and(|saved| *saved != current) {

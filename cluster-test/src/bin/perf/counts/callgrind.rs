@@ -22,7 +22,7 @@ const COMPONENTS: [(&str, &[&str]); 3] = [
     ("runtime", &["tokio::", "tokio_util::", "futures_", "mio::"]),
     ("memory", &["mi_", "__rust_alloc", "__rust_dealloc", "__memcpy", "__memmove", "__memset"]),
 ];
-const ALLOCATION_FUNCTIONS: [&str; 3] = ["mi_malloc_aligned", "mi_zalloc_aligned", "mi_realloc_aligned"];
+const ALLOCATION_FUNCTIONS: [&str; 3] = ["__rust_alloc", "__rust_alloc_zeroed", "__rust_realloc"];
 const POLL_FUNCTION: &str = "tokio::runtime::task::raw::poll";
 
 /// The directory that receives the profiles.
@@ -87,7 +87,7 @@ fn add_profile(counts: &mut Measurements, profile: &str) {
         } else if let Some(call) = line.strip_prefix("calls=") {
             // The next line has the callee's instructions, which are counted under its own name.
             lines.next();
-            if ALLOCATION_FUNCTIONS.contains(&callee) {
+            if ALLOCATION_FUNCTIONS.iter().any(|function| callee.ends_with(function)) {
                 *counts.entry("allocations").or_default() += number(call, 0);
             } else if callee.starts_with(POLL_FUNCTION) {
                 *counts.entry("polls").or_default() += number(call, 0);
@@ -106,8 +106,8 @@ mod tests {
 
     #[test]
     fn instructions_of_a_callee_are_counted_once() {
-        let profile = "events: Ir\nfn=openraft::core::run\n0 70\ncfn=mi_malloc_aligned\ncalls=2 0 \n0 30\n0 5\n\n\
-                       fn=mi_malloc_aligned\n0 30\n\ntotals: 105\n";
+        let profile = "events: Ir\nfn=openraft::core::run\n0 70\ncfn=__rustc::__rust_alloc\ncalls=2 0 \n0 30\n0 5\n\n\
+                       fn=__rustc::__rust_alloc\n0 30\n\ntotals: 105\n";
         let mut counts = Measurements::new();
         add_profile(&mut counts, profile);
         let expected = [("instructions", 105.0), ("openraft", 75.0), ("memory", 30.0), ("allocations", 2.0)];

@@ -57,8 +57,9 @@ const MAX_INCREASE: f64 = 1.1;
 /// A much lower count is either a gain that must be recorded above, or a measurement that misses something.
 const MAX_DECREASE: f64 = 0.8;
 
-/// The target for one sender that waits for each write.
+/// The targets for one sender that waits for each write.
 const MAX_WAKEUPS: f64 = 20.0;
+const MAX_CPU_TIME_OVER_MINIMUM: f64 = 3.0;
 
 const MINIMUM: &str = "minimal program";
 const PARTITIONS: u32 = 96;
@@ -103,12 +104,13 @@ fn wakeups(binaries: &[(&'static str, PathBuf)], duration: Duration) -> Benchmar
         std::future::ready(per_record(duration, minimal_cluster::write_for))
     });
     let systems = binaries.iter().cloned().map(system).chain([minimum]).collect();
-    let mut rows = vec![WAKEUPS.at_most(MAX_WAKEUPS)];
-    rows.extend(
-        [MINIMUM, BASELINE]
-            .into_iter()
-            .flat_map(|other| [WAKEUPS, CPU_TIME].map(|row| row.relative_to(other))),
-    );
+    let rows = vec![
+        WAKEUPS.at_most(MAX_WAKEUPS),
+        WAKEUPS.relative_to(MINIMUM),
+        CPU_TIME.relative_to(MINIMUM).at_most(MAX_CPU_TIME_OVER_MINIMUM),
+        WAKEUPS.relative_to(BASELINE),
+        CPU_TIME.relative_to(BASELINE),
+    ];
     Benchmark::new(
         "wake-ups",
         "thread wake-ups and CPU time per record of one sender that waits",
@@ -134,7 +136,9 @@ fn instructions(load: &'static CountedLoad, binaries: &[(&'static str, PathBuf)]
 }
 
 async fn count_wakeups(binary: PathBuf, duration: Duration) -> Result<Measurements> {
-    let cluster = TestCluster::start_binary(&binary, 3).await?;
+    // A test cluster divides the cores among its brokers. This is a broker's default.
+    let workers = std::thread::available_parallelism()?.get().clamp(2, 256).to_string();
+    let cluster = TestCluster::start_wrapped(&binary, 3, &[], &[("node.worker_threads", &workers)]).await?;
     let pids: Vec<_> = cluster.pids().collect();
     let cluster = BenchmarkCluster::Altair(Box::new(cluster));
     let flags = format!("-partitions 1 -in-flight 1 -size {}", minimal_cluster::RECORD_BYTES);
