@@ -369,10 +369,7 @@ pub fn test_hello() -> Hello {
 mod tests {
     use proptest::prelude::*;
 
-    use super::{
-        BrokerId, BrokerStart, Hello, HelloDecodeError, LocalIdentity, RecoveryEpoch, RegisteredIncarnation,
-        ReplicaId, StartHistory, Uuid,
-    };
+    use super::{Hello, HelloDecodeError, Uuid, test_hello};
 
     #[test]
     fn hello_encoding_matches_golden_bytes() {

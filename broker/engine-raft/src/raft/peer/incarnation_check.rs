@@ -252,7 +252,7 @@ mod tests {
     use raft_store::StartHistory;
 
     use super::*;
-    use crate::raft::peer::handshake::tests::hello;
+    use crate::raft::test_hello;
 
     const SEED: Option<&str> = Some("seed:1");
     const MEMBER: Option<&str> = Some("member:1");
@@ -269,7 +269,7 @@ mod tests {
     }
 
     fn hello_with_incarnations(tokens: &[u64]) -> Hello {
-        let mut hello = hello();
+        let mut hello = test_hello();
         hello.identity.incarnations = StartHistory::new(4, tokens.iter().copied()).unwrap();
         hello
     }
@@ -304,7 +304,7 @@ mod tests {
 
     #[test]
     fn epoch_mismatch_is_rejected_by_both_sides_and_reveals_the_later_epoch() {
-        let (incarnations, remote) = (with_seed(), hello());
+        let (incarnations, remote) = (with_seed(), test_hello());
         let local = |number| {
             let epoch = RecoveryEpoch { number, ..remote.recovery_epoch };
             LocalIdentity { broker_id: BrokerId(9), recovery_epoch: epoch, ..remote.identity.clone() }
@@ -331,7 +331,7 @@ mod tests {
     #[test]
     fn broker_detects_its_old_copy_in_a_handshake_and_rejects_all_peers() {
         let (incarnations, local) = (with_seed(), hello_with_incarnations(&[40, 99]).identity);
-        let mut peer = hello();
+        let mut peer = test_hello();
         peer.identity.broker_id = BrokerId(9);
         let known = |start| Some(RegisteredIncarnation { directory_id: local.directory_id, start });
         peer.receiver_incarnation = known(BrokerStart { number: 3, token: 1 });
@@ -358,10 +358,10 @@ mod tests {
     #[test]
     fn only_trusted_peers_can_declare_local_data_outdated() {
         let local = LocalIdentity { broker_id: BrokerId(9), ..hello_with_incarnations(&[40, 99]).identity };
-        let mut old = hello();
+        let mut old = test_hello();
         let start = BrokerStart { number: 5, token: 50 };
         old.receiver_incarnation = Some(RegisteredIncarnation { directory_id: local.directory_id, start });
-        let mut recovered = hello();
+        let mut recovered = test_hello();
         recovered.identity.recovery_epoch.number += 1;
         let untrusted = Err(OutdatedDataDirReason::UntrustedClaim(old.broker_id));
         let evaluate = |seeds: &[_], members: &[_], dialed_addr| {

@@ -341,7 +341,7 @@ mod tests {
 
     use super::*;
     use crate::raft::PeerHeartbeatConfig;
-    use crate::raft::peer::handshake::tests::hello;
+    use crate::raft::test_hello;
     use crate::raft::tests::harness::test_env;
     use crate::runtime::{Clock, TcpNet};
 
@@ -367,8 +367,10 @@ mod tests {
                 }
                 .boxed()
             };
-            let (env, identity) =
-                (test_env(Arc::new(TcpNet), Clock::system()), watch::channel(Arc::new(hello().identity)).1);
+            let (env, identity) = (
+                test_env(Arc::new(TcpNet), Clock::system()),
+                watch::channel(Arc::new(test_hello().identity)).1,
+            );
             let config = PeerHeartbeatConfig::default();
             let links = PeerTransportState::new(env, identity, config, Arc::new(reserve), mpsc::channel(1).0);
             let dispatcher =

@@ -7,7 +7,7 @@ use super::LinkDirection::{self, Inbound, Outbound};
 use super::{BrokerId, FailureDetector, Hello, PeerLiveness};
 
 fn hello(process: u64) -> Arc<Hello> {
-    let mut hello = crate::raft::peer::handshake::tests::hello();
+    let mut hello = crate::raft::test_hello();
     hello.process_id = process;
     Arc::new(hello)
 }
