@@ -198,7 +198,7 @@ features! {
     LINK_REPORTS = crate::raft::LINK_REPORTS_LEVEL, "a broker outside the connected majority sends its clients to other brokers";
     /// Adds a flag of the appends with checksums, and an envelope in a partition's transaction state.
     BOUNDED_SEQUENCE_CONFLICTS = 16, "order and deduplication resume after a producer reuses sequence numbers, and late copies of aborted batches are rejected";
-    /// Adds three values of [`crate::partition::ProducerKind`], and a flag of the entries that a mirror writes.
+    /// Adds three values of `ProducerKind`, and a flag of the entries that a mirror writes.
     SDK_PRODUCERS = 16, "concurrent SDK calls share requests, and do not evict idempotency keys or Kafka producers";
     /// Changes no format. It waits for the level because a downgrade cannot bring deleted records back.
     RETENTION_SIZE_ROLLS = 16, "partitions stay close to their retention size, so records beyond it are deleted sooner";

@@ -294,7 +294,7 @@ impl RaftGroups {
         self.running_group(group).ok()?.transfer_target()
     }
 
-    /// See [`RunningGroup::last_transfer`].
+    /// Returns the term and the start of the latest leadership transfer of a group.
     pub fn last_transfer(&self, group: RaftGroupId) -> Option<(u64, Instant)> {
         self.running_group(group).ok()?.last_transfer()
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::{Buf, Bytes};
 use mutant::Mutant;
 
-/// The feature level from which heartbeats carry a [`PerformanceReport`].
+/// The feature level from which heartbeats carry a `PerformanceReport`.
 pub const DEMOTION_LEVEL: u32 = 15;
 /// A broker is slower than an equally loaded peer if it takes this many times as long, plus a margin.
 const SLOWNESS_FACTOR: f64 = 3.0;

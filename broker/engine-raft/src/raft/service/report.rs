@@ -9,7 +9,7 @@ use wire::ids::BrokerId;
 use super::state::WithdrawalCause;
 use crate::raft::peer::link_direction::BrokenDirections;
 
-/// The feature level from which heartbeats carry a [`LinkReport`], and brokers withdraw because of their links.
+/// The feature level from which heartbeats carry a `LinkReport`, and brokers withdraw because of their links.
 pub const LINK_REPORTS_LEVEL: u32 = 16;
 
 /// A broker's view of the network. Integers are little-endian.
