@@ -294,7 +294,7 @@ impl RaftGroups {
         self.running_group(group).ok()?.transfer_target()
     }
 
-    /// Returns the term and the start of the latest leadership transfer of a group.
+    /// Returns the term in which the local replica of a group last began to transfer its leadership, and when.
     pub fn last_transfer(&self, group: RaftGroupId) -> Option<(u64, Instant)> {
         self.running_group(group).ok()?.last_transfer()
     }

@@ -22,12 +22,12 @@ fn parked_workers() -> usize {
     (0..metrics.num_workers()).filter(|worker| metrics.worker_park_unpark_count(*worker) % 2 == 1).count()
 }
 
-/// Returns a monitor whose window is over, and had many short busy periods.
+/// Returns a monitor whose window is over. It had so many short busy periods that one slow task does not change the result.
 fn monitor_after_light_load(workers: usize) -> WorkerLoadMonitor {
-    let start = Instant::now() - Duration::from_secs(1);
+    let start = Instant::now() - Duration::from_secs(200);
     let mut monitor = WorkerLoadMonitor::new(workers, start);
     (0..workers).for_each(|worker| monitor.record_sleep(worker, start));
-    for _ in 0..10_000 {
+    for _ in 0..200_000 {
         monitor.record_wakeup(0, start);
         monitor.record_sleep(0, start);
     }
