@@ -10,8 +10,8 @@ const WINDOW: Duration = Duration::from_millis(100);
 const MAX_BUSY_PERIOD: Duration = Duration::from_millis(10);
 /// Each busy period saves about one wake-up, so fewer would not repay those checks.
 const MIN_PERIODS_PER_SECOND: f64 = 500.0;
-/// The CPU time of the whole process, in cores. A single client that waits for each write stays below it on any machine,
-/// because the client and the disk take their turns too.
+/// The CPU time of the whole process, in cores. A single client that waits for each write usually stays below it,
+/// because the broker is idle while the client and the disk work.
 const MAX_CPU_LOAD: f64 = 0.75;
 /// A second worker would noticeably shorten the waits in a longer busy period.
 const LONG_PERIOD: Duration = Duration::from_millis(2);
