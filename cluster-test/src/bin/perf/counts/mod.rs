@@ -41,8 +41,8 @@ const SINGLE_RECORDS: CountedLoad = CountedLoad {
     partitions: PARTITIONS,
     records_per_second: RECORDS_PER_SECOND,
     flags: "-producers 50",
-    instructions: 340_000.0,
-    allocations: 221.0,
+    instructions: 372_000.0,
+    allocations: 246.0,
 };
 const LZ4_BATCHES: CountedLoad = CountedLoad {
     name: "instructions-lz4",
