@@ -84,7 +84,7 @@ const KNOWN_CRATES: [&str; 37] = [
 /// Returns a message that names the invalid part and lists the allowed values.
 pub fn validate_filter(level: &str) -> Result<(), String> {
     let invalid = |value: &str| {
-        let allowed = "error, warn, info, debug or off, optionally per module: info,engine::raft=debug";
+        let allowed = "error, warn, info, debug or off, optionally per module: info,engine_raft::raft=debug";
         Err(format!("invalid log level {value:?}: must be {allowed}"))
     };
     let parts: Vec<&str> = level.split(',').map(str::trim).filter(|part| !part.is_empty()).collect();
@@ -195,7 +195,7 @@ fn with_library_defaults(level: &str) -> String {
     format!("openraft=error,{silenced}h2=warn,hyper=warn,tonic=warn,{filter}")
 }
 
-/// Starts logging to standard error. `level` is a level or a `tracing` filter such as `info,engine::raft=debug`.
+/// Starts logging to standard error. `level` is a level or a `tracing` filter such as `info,engine_raft::raft=debug`.
 ///
 /// # Errors
 /// Fails if `level` is not a valid filter, or if logging is already initialized.

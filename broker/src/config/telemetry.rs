@@ -6,8 +6,9 @@ use settings::{AllowedRange, RawConfigValue, section};
 section! {
     /// Logging and tracing.
     pub struct TelemetryConfig = "telemetry" {
-        /// Log level: `error`, `warn`, `info` or `debug`. Can also be set per module:
-        /// `info,engine::raft=debug`. `trace` logs no more than `debug`.
+        /// Log level: `error`, `warn`, `info`, `debug` or `off`. Can also be set per module, by the start of an event's
+        /// target: `info,engine_raft::raft=debug`. Without the first level, other modules log nothing. `trace` logs no more
+        /// than `debug`.
         pub log_level: String as StringSetting [AllowedRange::Any] = "info".to_owned();
         /// Log format: `text` (human-readable) or `json` (one object per line).
         pub log_format: LogFormat as LogFormatSettingType [AllowedRange::Any] = LogFormat::Text;
