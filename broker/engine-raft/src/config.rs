@@ -50,7 +50,7 @@ section! {
         pub rack: String as StringSetting [AllowedRange::Any] = String::new();
         /// Number of threads that run requests and background tasks. Blocking I/O uses separate threads.
         /// The available CPU cores are those that the CPU affinity and the cgroup quota of the process allow.
-        /// The default is at least 2. At a light load, a broker uses only one of them, which saves CPU time.
+        /// The default is at least 2. At a light load, a broker with up to 16 of them uses only one, which saves CPU time.
         pub worker_threads: u32 as U32Setting [AllowedRange::Between(1, 256)] =
             default_worker_threads(std::thread::available_parallelism().map_or(1, usize::from));
         /// Delay before a graceful shutdown begins. During the delay the broker keeps serving requests while

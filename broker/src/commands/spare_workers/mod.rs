@@ -18,6 +18,10 @@ use tokio::time::Instant;
 
 use load_monitor::WorkerLoadMonitor;
 
+/// Each suspension wakes every worker, and makes it fill about 1 MiB of the allocator's caches, whereas its gain does not grow
+/// with their number. With 64 workers, it saves no CPU time.
+const MAX_WORKERS: usize = 16;
+
 /// Decides when the spare workers of one runtime are suspended.
 pub(super) struct SpareWorkers {
     spare_count: usize,
@@ -38,9 +42,9 @@ struct SuspensionState {
 }
 
 impl SpareWorkers {
-    /// Makes the runtime of `builder`, which has this many `workers`, suspend its spare ones.
+    /// Makes the runtime of `builder`, which has this many `workers`, suspend its spare ones if that is worthwhile.
     pub(super) fn install(builder: &mut Builder, workers: usize) -> std::io::Result<()> {
-        if workers > 1 {
+        if (2..=MAX_WORKERS).contains(&workers) {
             Arc::new(Self::new(workers, process_cpu_time)?).observe(builder);
         }
         Ok(())

@@ -65,6 +65,16 @@ fn workers_are_suspended_after_a_light_load_and_resume_when_the_remaining_one_bl
 }
 
 #[test]
+fn runtime_with_one_or_very_many_workers_gets_no_hooks() {
+    let has_hooks = |workers| {
+        let mut builder = Builder::new_multi_thread();
+        SpareWorkers::install(&mut builder, workers).unwrap();
+        format!("{builder:?}").contains("before_park: Some")
+    };
+    assert_eq!([1, 2, 8, 64, 256].map(has_hooks), [false, true, true, false, false]);
+}
+
+#[test]
 fn task_that_would_run_next_on_a_suspended_worker_moves_to_another() {
     let (spares, runtime) =
         (spare_workers(2), Builder::new_multi_thread().worker_threads(2).build().unwrap());
