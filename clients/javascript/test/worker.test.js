@@ -1,13 +1,11 @@
 // Tests the queue worker against a real broker. The conformance suite adds killed brokers and revoked credentials.
 
 import assert from "node:assert/strict";
-import { spawn } from "node:child_process";
 import { getEventListeners, once } from "node:events";
 import http from "node:http";
 import { text } from "node:stream/consumers";
 import { after, before, describe, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
-import { fileURLToPath } from "node:url";
 
 import { freePorts, startBroker } from "../../real-broker.js";
 import { Altair, Reject, Retry } from "../src/index.js";
@@ -294,18 +292,6 @@ describe("a worker", { concurrency: true }, () => {
       altair.work({ queue: "fatal" }, () => {}),
       { status: 404 },
     );
-  });
-
-  test("fails over, and lets its process exit after a stop", options, async (context) => {
-    await createQueue("exiting", [{ value: { id: 7 } }]);
-    const driver = fileURLToPath(new URL("conformance-driver.js", import.meta.url));
-    const addresses = `http://127.0.0.1:${(await freePorts(1))[0]},${broker.address}`;
-    const child = spawn(process.execPath, [driver, addresses, "exiting", "2", "10"]);
-    context.after(() => child.kill("SIGKILL"));
-    child.stdout.once("data", () => child.kill("SIGTERM"));
-    const [output, [exitCode]] = await Promise.all([text(child.stdout), once(child, "exit")]);
-    assert.deepEqual([output, exitCode], ["start 7 1\nend 7 1\nstopped\n", 0]);
-    assert.equal((await describeQueue("exiting")).lag_records, 0);
   });
 });
 
