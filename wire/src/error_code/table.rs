@@ -156,7 +156,7 @@ errors! {
     LoginExpired: "ALT-1103", "login_expired", UNAUTHENTICATED, http 401, kafka 58, retriable true, definite true,
         "session expired",
         "A session ends after 12 hours, or when the user's password is changed or the user is deleted.",
-        "log in again (the SDK does this automatically)";
+        "log in again (the Rust SDK does this automatically)";
     Denied: "ALT-1104", "denied", PERMISSION_DENIED, http 403, kafka 29, retriable false, definite true,
         "permission denied",
         "No ACL allows the operation, or an ACL denies it. This error is returned whether or not the \
@@ -174,7 +174,7 @@ errors! {
     QuotaExceeded: "ALT-1107", "quota_exceeded", RESOURCE_EXHAUSTED, http 429, kafka 89, retriable true, definite true,
         "quota exceeded",
         "The user, client ID or topic has reached its quota for bytes, requests or connections.",
-        "retry after the delay given in the response (the SDK does this automatically), or ask an \
+        "retry after the delay given in the response (the SDKs do this automatically), or ask an \
              administrator to raise the quota", run "altair-cli quota list";
     UnknownTopic: "ALT-2001", "unknown_topic", NOT_FOUND, http 404, kafka 3, retriable false, definite true,
         "topic not found",
@@ -314,7 +314,7 @@ errors! {
         "out-of-order sequence number",
         "An idempotent producer's batches must arrive in sequence in each partition, and an earlier \
              batch failed or was lost.",
-        "request a new producer ID and resend the records (the SDK recovers automatically)";
+        "request a new producer ID and resend the records (the Rust SDK does this automatically)";
     ProducerFenced: "ALT-3008", "producer_fenced", ABORTED, http 409, kafka 47, retriable false, definite true,
         "producer fenced",
         "A newer instance of the producer has taken over, or the producer's transaction was aborted, either \
@@ -325,7 +325,7 @@ errors! {
         "The producer was idle for so long that the partition discarded the producer's sequence numbers. \
          The partition can no longer detect duplicates from this producer. The error also occurs if the \
          producer reuses sequence numbers for different records, for example after a restore.",
-        "request a new producer ID (the SDK does this automatically)";
+        "request a new producer ID (the Rust SDK does this automatically)";
     DuplicateSequence: "ALT-3010", "duplicate_sequence", ALREADY_EXISTS, http 409, kafka 46, retriable false, definite true,
         "duplicate batch with unknown offset",
         "The batch has already been written, but its offset is no longer known because the partition \
@@ -396,7 +396,7 @@ errors! {
         "broker is not the partition leader",
         "Leadership moves when brokers stop, fail or restart. The error includes the current leader if \
              it is known.",
-        "send the request to the current leader (the SDK does this automatically)";
+        "send the request to the current leader (Kafka clients and the Rust SDK do this automatically)";
     NoLeader: "ALT-5002", "no_leader", UNAVAILABLE, http 503, kafka 5, retriable true, definite true,
         "partition has no leader",
         "A leader election is in progress, or a majority of the partition's replicas is unavailable.",
@@ -405,7 +405,7 @@ errors! {
     FencedLeaderEpoch: "ALT-5003", "fenced_leader_epoch", FAILED_PRECONDITION, http 409, kafka 74, retriable true, definite true,
         "stale leader epoch",
         "The partition leader has changed since the client last refreshed its metadata.",
-        "refresh the metadata and retry (the SDK does this automatically)";
+        "refresh the metadata and retry (Kafka clients and the Rust SDK do this automatically)";
     UnknownLeaderEpoch: "ALT-5004", "unknown_leader_epoch", UNAVAILABLE, http 503, kafka 75, retriable true, definite true,
         "unknown leader epoch",
         "The client's leader epoch is newer than the broker's, because the broker has not yet learned \
@@ -414,8 +414,8 @@ errors! {
     NotReplica: "ALT-5005", "not_replica", UNAVAILABLE, http 421, kafka 6, retriable true, definite true,
         "broker does not host the partition",
         "This broker has no replica of the partition. The replicas are on other brokers.",
-        "refresh the metadata and send the request to a broker that hosts a replica (the SDK does this \
-             automatically)";
+        "refresh the metadata and send the request to a broker that hosts a replica (Kafka clients and \
+             the Rust SDK do this automatically)";
     NotController: "ALT-5006", "not_controller", UNAVAILABLE, http 421, kafka 41, retriable true, definite true,
         "broker is not the controller",
         "Topic and broker changes are handled by the controller (the leader of the metadata quorum), and \
@@ -437,7 +437,7 @@ errors! {
     ShuttingDown: "ALT-5009", "shutting_down", UNAVAILABLE, http 503, kafka 8, retriable true, definite true,
         "broker is shutting down",
         "The broker is transferring its partition leaderships and does not accept new requests.",
-        "send the request to another broker (the SDK does this automatically)";
+        "send the request to another broker (the SDKs do this automatically)";
     Draining: "ALT-5010", "draining", FAILED_PRECONDITION, http 409, kafka 8, retriable true, definite true,
         "broker is draining",
         "The broker is being taken out of service and does not accept new replicas or leaderships.",
@@ -561,16 +561,17 @@ errors! {
         "unknown group member",
         "The member left the group, sent no heartbeat within its session_timeout_ms, or was replaced \
              by another process with the same instance ID.",
-        "rejoin the group (the SDK does this automatically and reports the partitions as lost)";
+        "rejoin the group (the SDKs do this automatically, and the Rust SDK reports the partitions as \
+             lost)";
     FencedMemberEpoch: "ALT-8004", "fenced_member_epoch", ABORTED, http 409, kafka 110, retriable false, definite true,
         "member epoch fenced",
         "The request has a member epoch that the coordinator did not issue to this member.",
-        "rejoin the group (the SDK does this automatically)";
+        "rejoin the group (the SDKs do this automatically)";
     StaleGeneration: "ALT-8005", "stale_generation", ABORTED, http 409, kafka 113, retriable false, definite true,
         "stale partition assignment",
         "After the member received its assignment, the partition was reassigned or the partition's offset \
          was reset.",
-        "resume from the committed offset of the current assignment (the SDK does this automatically)";
+        "resume from the committed offset of the current assignment (the SDKs do this automatically)";
     NotOwner: "ALT-8006", "not_owner", ABORTED, http 409, kafka 22, retriable false, definite true,
         "partition is not assigned to this member",
         "Only the member that owns a partition can commit offsets for that partition. Other clients can \
@@ -614,7 +615,7 @@ errors! {
         "broker is not the group coordinator",
         "The controller (the leader of the metadata quorum) coordinates all consumer groups. The \
          controller has just changed, or there is currently none.",
-        "retry after a short delay (the SDK does this automatically)";
+        "retry after a short delay (the SDKs do this automatically)";
     NoCommittedOffset: "ALT-8015", "no_committed_offset", OUT_OF_RANGE, http 409, kafka 1, retriable false, definite true,
         "no committed offset for the partition",
         "The group has no committed offset for the partition, or the offset is no longer in the log, \
