@@ -364,7 +364,7 @@ impl RecordsLayer {
             return Ok(());
         }
         Err(ApiError::new(ErrorCode::UnknownProducer, format!("producer id {id} was never issued"))
-            .hint("request a producer id with InitProducer; the SDK does this automatically"))
+            .hint("request a producer id with InitProducer"))
     }
 }
 

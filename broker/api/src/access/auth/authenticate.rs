@@ -206,7 +206,7 @@ impl AccessLayer {
                 return self.clone().login_with_password(name, password, actor).boxed();
             }
             login_failed("plaintext passwords are not accepted on unencrypted connections")
-                .hint("use TLS, authenticate with SCRAM (as the SDK does), or set security.clear_passwords")
+                .hint("use TLS or SCRAM, or set security.clear_passwords")
         } else {
             login_failed("malformed authorization header")
         };
