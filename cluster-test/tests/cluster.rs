@@ -25,8 +25,8 @@ mod lagging_disk;
 mod lost_disk;
 #[path = "cluster/operator_mistakes.rs"]
 mod operator_mistakes;
-#[path = "cluster/package_index.rs"]
-mod package_index;
+#[path = "cluster/produce_from_file.rs"]
+mod produce_from_file;
 #[path = "cluster/python.rs"]
 mod python;
 #[path = "cluster/reassignment.rs"]

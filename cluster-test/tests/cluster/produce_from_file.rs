@@ -1,57 +1,49 @@
-//! A test with real-world data. `altair-cli` produces the Debian package index to a replicated topic (one
-//! stanza per record, keyed by package name) while a leader is killed and restarted. The data must be read
-//! back byte for byte.
+//! `altair-cli` produces a file of multi-line records to a replicated topic while a leader is killed and restarted. The
+//! records must be read back byte for byte.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use client::TopicPartition;
 use cluster_test::harness::{TestCluster, altair_cli, eventually, run};
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom as _;
+use rand::{RngExt as _, SeedableRng as _};
 
 const PARTITIONS: u32 = 12;
 /// Number of written records after which the leader is killed, so that this happens in the middle.
 const RECORDS_BEFORE_KILL: u64 = 200;
+/// Enough for the producer to be running still when the leader is killed.
+const RECORDS: usize = 30_000;
+const KEYS: u32 = 10_000;
 
-/// Writes the package index of this machine to `dir`, or the sample from the repository if the machine has
-/// none. Returns the path of the file.
-fn write_package_index(dir: &Path) -> Result<PathBuf> {
-    let local_index = Command::new("apt-cache").arg("dumpavail").output();
-    let text = match local_index {
-        Ok(output) if output.status.success() && output.stdout.len() > 1_000_000 => output.stdout,
-        _ => std::fs::read(Path::new(env!("CARGO_MANIFEST_DIR")).join("data/packages.txt"))?,
-    };
-    let path = dir.join("packages.txt");
-    std::fs::write(&path, text)?;
-    Ok(path)
-}
-
-/// Splits an index into stanzas in the same way as `--delimiter '\n\n'`.
-fn split_stanzas(text: &str) -> Vec<&str> {
-    text.split("\n\n").filter(|stanza| !stanza.is_empty()).collect()
-}
-
-fn package_name(stanza: &str) -> Option<&str> {
-    stanza.lines().find_map(|line| line.strip_prefix("Package: "))
+/// Returns the key and the text of a record. Most records are short, and a few have tens of kilobytes.
+fn generate_record(random: &mut StdRng) -> (String, String) {
+    const WORDS: [&str; 8] = ["tea", "Größe", "茶", "a: b", "\t", "\"quoted\"", "\\n", "\n continued"];
+    let key = format!("item-{}", random.random_range(0..KEYS));
+    let max_words = if random.random_ratio(1, 500) { 10_000 } else { 200 };
+    let words: Vec<_> =
+        (0..random.random_range(0..max_words)).filter_map(|_| WORDS.choose(random).copied()).collect();
+    let text = format!("Serial: {}\nItem: {key}\nDescription: {}.", random.random::<u64>(), words.join(" "));
+    (key, text)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn package_index_round_trips_byte_for_byte_across_a_leader_failure() -> Result<()> {
+async fn file_round_trips_byte_for_byte_across_a_leader_failure() -> Result<()> {
     let mut cluster = TestCluster::start(3).await?;
     let client = cluster.client().await?;
-    cluster.create_topic(&client, "packages", PARTITIONS, 3).await?;
-    let path = write_package_index(cluster.dir())?;
-    let text = std::fs::read_to_string(&path)?;
-    let input_stanzas = split_stanzas(&text);
-    ensure!(input_stanzas.len() > 100, "only {} stanzas", input_stanzas.len());
+    cluster.create_topic(&client, "items", PARTITIONS, 3).await?;
+    let mut random = StdRng::seed_from_u64(1);
+    let records: Vec<_> = (0..RECORDS).map(|_| generate_record(&mut random)).collect();
+    let path = cluster.dir().join("items.txt");
+    std::fs::write(&path, records.iter().flat_map(|(_, text)| [text, "\n\n"]).collect::<String>())?;
 
     let partitions: Vec<TopicPartition> = (0..PARTITIONS)
-        .map(|number| TopicPartition { topic: "packages".to_owned(), partition: number.into() })
+        .map(|number| TopicPartition { topic: "items".to_owned(), partition: number.into() })
         .collect();
     let mut consumer = client.consumer(client::ConsumerConfig::default())?;
-    consumer.assign_topic("packages").await?;
+    consumer.assign_topic("items").await?;
 
     let addresses = cluster.brokers.bootstrap().join(",");
     let file = path.display().to_string();
@@ -59,11 +51,11 @@ async fn package_index_round_trips_byte_for_byte_across_a_leader_failure() -> Re
         "--addr",
         &addresses,
         "produce",
-        "packages",
+        "items",
         "--delimiter",
         "\\n\\n",
         "--key-field",
-        "Package",
+        "Item",
         "--file",
         &file,
     ];
@@ -74,9 +66,9 @@ async fn package_index_round_trips_byte_for_byte_across_a_leader_failure() -> Re
             (end_offsets.values().sum::<u64>() >= RECORDS_BEFORE_KILL).then_some(())
         })
         .await?;
-        let victim = cluster.wait_for_leader(&client, "packages", 0, None).await?;
+        let victim = cluster.wait_for_leader(&client, "items", 0, None).await?;
         cluster.brokers.kill(victim).await?;
-        cluster.wait_for_leader(&client, "packages", 0, Some(victim)).await?;
+        cluster.wait_for_leader(&client, "items", 0, Some(victim)).await?;
         cluster.restart(victim).await
     };
     let (produced, killed) = tokio::join!(produced, kill);
@@ -84,26 +76,21 @@ async fn package_index_round_trips_byte_for_byte_across_a_leader_failure() -> Re
     let produced = produced?;
     ensure!(produced.status.success(), "{}", String::from_utf8_lossy(&produced.stderr));
 
-    let read = consume_by_key(&mut consumer, input_stanzas.len()).await?;
+    let read = consume_by_key(&mut consumer, RECORDS).await?;
     let end_offsets = consumer.end_offsets(&partitions).await?;
-    ensure!(
-        end_offsets.values().sum::<u64>() == input_stanzas.len() as u64,
-        "{end_offsets:?} for {} stanzas",
-        input_stanzas.len()
-    );
+    ensure!(end_offsets.values().sum::<u64>() == RECORDS as u64, "{end_offsets:?} for {RECORDS} records");
 
     let mut expected: BTreeMap<String, Vec<Vec<u8>>> = BTreeMap::new();
-    for stanza in input_stanzas {
-        let key = package_name(stanza).with_context(|| format!("no package name in {stanza:?}"))?;
-        expected.entry(key.to_owned()).or_default().push(stanza.as_bytes().to_vec());
+    for (key, text) in records {
+        expected.entry(key).or_default().push(text.into_bytes());
     }
-    for (key, stanzas) in &expected {
+    for (key, values) in &expected {
         ensure!(
-            read.get(key) == Some(stanzas),
-            "the records of package {key} are modified, missing, duplicated or out of order"
+            read.get(key) == Some(values),
+            "the records of {key} are modified, missing, duplicated or out of order"
         );
     }
-    ensure!(read.len() == expected.len(), "read {} package names, expected {}", read.len(), expected.len());
+    ensure!(read.len() == expected.len(), "read {} keys, expected {}", read.len(), expected.len());
     Ok(())
 }
 
