@@ -31,24 +31,24 @@ fail_unless_compatible() {
     END { exit failed || !parts }'
 }
 
-# The programs are built as a user would build them, which takes minutes. .ci/sdk-checksum identifies the SDK sources
-# that last passed, because a fresh clone cannot tell what a submission changed.
+# The programs are built as a user would build them, which takes minutes. The machine's cache therefore keeps the checksum
+# of the SDK sources that last passed.
 define sdk-compatibility quick,full 'Programs for the released Rust SDKs, if `client` or `wire` has changed'
 check_sdk_compatibility() {
-  local checksum
+  local checksum passed=${XDG_CACHE_HOME:-$HOME/.cache}/altair-ci/sdk-checksum
   require_fixtures
   checksum=$({
     find {client,wire}/{src,Cargo.toml} wire/{build.rs,proto,exhaustive-messages.txt} clients/compat/*/{src,Cargo.toml} -type f | LC_ALL=C sort | xargs cat
     find "$fixtures"/*/ -maxdepth 1 -name '*.rs' | LC_ALL=C sort | xargs cat
     sed -n '/^\[workspace.package\]/,/^\[workspace.lints/p' Cargo.toml
   } | sha256sum | cut -d ' ' -f 1)
-  if ! is_full && [ "$checksum" = "$(cat .ci/sdk-checksum)" ]; then
+  if ! is_full && [ "$checksum" = "$(cat "$passed" 2>/dev/null)" ]; then
     echo "The SDK has not changed since this check passed."
     return
   fi
   use_test_build
   "$fixtures/check" --bin "$bin" --from-scratch sdk
-  echo "$checksum" >.ci/sdk-checksum
+  install -D -m 644 <(echo "$checksum") "$passed"
 }
 
 define interfaces quick 'gRPC, REST and the Go and Python SDKs are compatible with the released commits'
