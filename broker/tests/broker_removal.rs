@@ -5,8 +5,8 @@ use serde_json::json;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::health::wait_until_healthy;
-use crate::log_gaps::cli;
+use crate::support::cli::run_ok_with_stderr;
+use crate::support::health::wait_until_healthy;
 use crate::support::rest::{call, cluster_with, get, http, send};
 use crate::support::{TEST_TIMEOUT, poll_until};
 
@@ -25,7 +25,7 @@ async fn subscription_leaves_its_group_before_its_broker_is_removed() {
     poll_until(count_members, |count| *count == 1).await;
     wait_until_healthy(&brokers[0]).await;
 
-    cli(&brokers[0], "broker remove 4 --yes").await;
+    run_ok_with_stderr(&brokers[0], "broker remove 4 --yes").await;
     timeout(TEST_TIMEOUT, socket.count()).await.unwrap();
     poll_until(count_members, |count| *count == 0).await;
     brokers.into_iter().for_each(|broker| broker.node.kill());
@@ -39,7 +39,7 @@ async fn draining_broker_asks_clients_to_prefer_others() {
         async || call(http(&brokers[2]), "GET /api/v1/topics", "", "").await.1.contains("altair-impaired");
     poll_until(has_header, |has_header| !has_header).await;
     for (command, expected) in [("broker drain 3 --wait", true), ("broker undrain 3", false)] {
-        cli(&brokers[0], command).await;
+        run_ok_with_stderr(&brokers[0], command).await;
         poll_until(has_header, |has_header| *has_header == expected).await;
     }
 }

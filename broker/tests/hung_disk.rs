@@ -10,9 +10,9 @@ use engine::runtime::{Clock, TcpNet};
 use futures::future::join_all;
 use serde_json::json;
 
-use crate::health::{wait_for, wait_for_condition, wait_until_healthy};
 use crate::kafka::follower_fetch;
-use crate::log_gaps::run_cli;
+use crate::support::cli::run;
+use crate::support::health::{wait_for, wait_for_condition, wait_until_healthy};
 use crate::support::kafka::{RawKafkaClient, encode_string};
 use crate::support::rest::{call, get, http, send};
 use crate::support::{self, TestBroker, poll_until};
@@ -120,7 +120,7 @@ async fn controller_with_a_hung_disk_gives_up_its_leaderships_until_the_disk_rec
 
     devices[index].set_hanging(false);
     wait_until_balanced(&brokers).await;
-    let consumed = run_cli(hung, "consume t --from earliest --no-follow -o value").await;
+    let consumed = run(hung, "consume t --from earliest --no-follow -o value", "").await;
     assert_eq!(String::from_utf8_lossy(&consumed.stdout), "v\n".repeat(4));
 }
 
@@ -171,7 +171,7 @@ async fn slow_controller_is_demoted_but_keeps_serving() {
             let record = json!({ "topic": "single", "partition": partition, "value": "v" });
             assert_eq!(send(http(slow), "POST /api/v1/messages", record).await.0, 200);
         }
-        let transfer = run_cli(other, &format!("partition transfer-leader t/0 --to {id}")).await;
+        let transfer = run(other, &format!("partition transfer-leader t/0 --to {id}"), "").await;
         assert!(String::from_utf8_lossy(&transfer.stderr).contains("is slow"), "{transfer:?}");
         assert_clients_are_sent_away(&brokers, index).await;
     };

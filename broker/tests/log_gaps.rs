@@ -1,7 +1,6 @@
 //! Tests logs in which compaction and transactions leave offset gaps: the related topic settings, seeking,
 //! and record deletion.
 
-use std::process::{Command, Output};
 use std::time::Duration;
 
 use api::{Api, InitTransactionalProducerRequest, RequestContext, TransactionOutcome};
@@ -10,6 +9,7 @@ use tokio::time::Instant;
 use wire::ids::{PartitionIndex, TopicPartition};
 use wire::record::{Compression, RecordBatchBuilder, set_transaction};
 
+use crate::support::cli::{run, run_ok_with_stderr};
 use crate::support::kafka::{RawKafkaClient, encode_string};
 use crate::support::rest::{get, http};
 use crate::support::{self, TEST_TIMEOUT, TestBroker, start};
@@ -20,25 +20,6 @@ const ALTER_CONFIGS: i16 = 33;
 
 pub fn context() -> RequestContext {
     RequestContext::anonymous("test", Instant::now() + TEST_TIMEOUT)
-}
-
-pub async fn run_cli(broker: &TestBroker, line: &str) -> Output {
-    run_cli_at(broker.node.addresses().grpc, line).await
-}
-
-pub async fn run_cli_at(grpc: impl ToString, line: &str) -> Output {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_altair"));
-    command.args(["cli", "--addr", &grpc.to_string()]).args(line.split(' '));
-    command.env_remove("ALTAIR_OUTPUT");
-    tokio::task::spawn_blocking(move || command.output().expect("altair should start")).await.unwrap()
-}
-
-/// Runs a command that must succeed and returns its standard output and standard error.
-pub async fn cli(broker: &TestBroker, line: &str) -> (String, String) {
-    let output = run_cli(broker, line).await;
-    let errors = String::from_utf8(output.stderr).unwrap();
-    assert!(output.status.success(), "{line}: {errors}");
-    (String::from_utf8(output.stdout).unwrap(), errors)
 }
 
 /// Values of the messages of topic `t` that REST returns for a query, separated by spaces.
@@ -169,7 +150,8 @@ async fn seeking_counts_neither_markers_nor_aborted_records() {
         ("to", "@1970-01-01T00:00:02.500Z", "v1000 v2000"),
     ];
     for (bound, position, expected) in cases {
-        let (printed, _) = cli(&broker, &format!("consume t --{bound} {position} -o value")).await;
+        let (printed, _) =
+            run_ok_with_stderr(&broker, &format!("consume t --{bound} {position} -o value")).await;
         assert_eq!(printed.lines().collect::<Vec<_>>().join(" "), expected, "--{bound} {position}");
         assert_eq!(
             rest_values(&broker, &format!("{bound}={position}")).await,
@@ -211,14 +193,14 @@ async fn timestamp_lookup_and_delete_records_work_inside_open_transaction() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn max_compaction_lag_forces_compaction_and_delete_records_requires_delete_policy() {
     let broker = start().await;
-    cli(&broker, "topic create t -p 1 --cleanup compact").await;
+    run_ok_with_stderr(&broker, "topic create t -p 1 --cleanup compact").await;
     for line in ["produce t --key anna secret", "produce t --key anna erased"] {
-        cli(&broker, line).await;
+        run_ok_with_stderr(&broker, line).await;
     }
     assert_eq!(delete_records(&broker, 1).await, (-1, 44), "POLICY_VIOLATION");
     // After the first compaction, a dirty ratio of 1 is never reached again.
-    cli(&broker, "topic compact t").await;
-    cli(&broker, "produce t --key anna gone").await;
+    run_ok_with_stderr(&broker, "topic compact t").await;
+    run_ok_with_stderr(&broker, "produce t --key anna gone").await;
     let settings = [
         ("cleanup.policy", "compact,delete"),
         ("min.cleanable.dirty.ratio", "1"),
@@ -238,9 +220,11 @@ async fn max_compaction_lag_forces_compaction_and_delete_records_requires_delete
 async fn every_interface_accepts_and_rejects_the_same_topic_settings() {
     let broker = start().await;
     let described = async || get(http(&broker), "/api/v1/topics/t").await.1;
-    let (_, stderr) = cli(&broker, "topic create t -p 1 -c flush.ms=1h -c max_compaction_lag_ms=1m").await;
+    let (_, stderr) =
+        run_ok_with_stderr(&broker, "topic create t -p 1 -c flush.ms=1h -c max_compaction_lag_ms=1m").await;
     assert!(stderr.contains("flush.ms is accepted") && !stderr.contains("lag"), "{stderr}");
-    let (_, stderr) = cli(&broker, "topic update t -c compression.type=zstd -c local.retention.ms=-1").await;
+    let (_, stderr) =
+        run_ok_with_stderr(&broker, "topic update t -c compression.type=zstd -c local.retention.ms=-1").await;
     assert!(stderr.contains("compression.type is accepted"), "{stderr}");
     let topic = described().await;
     assert_eq!(topic["config"]["max_compaction_lag_ms"], "60000", "{topic}");
@@ -253,11 +237,14 @@ async fn every_interface_accepts_and_rejects_the_same_topic_settings() {
         "topic update t -c min_compaction_lag_ms=2m",
         "topic create u -c min_compaction_lag_ms=2m -c max.compaction.lag.ms=1m",
     ] {
-        let output = run_cli(&broker, line).await;
+        let output = run(&broker, line, "").await;
         assert_eq!(output.status.code(), Some(2), "{line}: {}", String::from_utf8_lossy(&output.stderr));
     }
-    cli(&broker, "topic update t --reset max_compaction_lag_ms --reset flush.ms -c min_compaction_lag_ms=2m")
-        .await;
+    run_ok_with_stderr(
+        &broker,
+        "topic update t --reset max_compaction_lag_ms --reset flush.ms -c min_compaction_lag_ms=2m",
+    )
+    .await;
     let topic = described().await;
     assert!(
         topic["config"]["max_compaction_lag_ms"] == "none" && topic["labels"]["kafka/flush.ms"].is_null()

@@ -21,9 +21,10 @@ use tokio::time::timeout;
 use wire::ids::{PartitionIndex, TopicPartition};
 
 use crate::grpc::{batch, produce};
-use crate::health::{wait_for, wait_for_condition, wait_until_healthy};
-use crate::log_gaps::{cli, context, run_cli, run_cli_at};
+use crate::log_gaps::context;
 use crate::security::{PASSWORD, broker_context, secure_config, wait_for_admin};
+use crate::support::cli::{run, run_at, run_ok_with_stderr};
+use crate::support::health::{wait_for, wait_for_condition, wait_until_healthy};
 use crate::support::kafka::RawKafkaClient;
 use crate::support::rest::{call, get, http, send};
 use crate::support::{self, TEST_TIMEOUT, TestBroker, poll_until};
@@ -84,8 +85,8 @@ impl FirewalledCluster {
     async fn create_topic(&self) -> usize {
         let broker = &self.brokers[0];
         wait_until_healthy(broker).await;
-        cli(broker, "topic create t --partitions 1 --replication-factor 3").await;
-        cli(broker, "produce t first").await;
+        run_ok_with_stderr(broker, "topic create t --partitions 1 --replication-factor 3").await;
+        run_ok_with_stderr(broker, "produce t first").await;
         let leader =
             get(http(broker), "/api/v1/topics/t").await.1["partitions"][0]["leader"].as_u64().unwrap();
         usize::try_from(leader).unwrap() - 1
@@ -133,17 +134,17 @@ async fn every_broker_names_a_one_way_link_first() {
         .await;
     }
     assert_eq!(cluster.brokers[withdrawn].get("/api/v1/explain").await.0, 200);
-    cli(&cluster.brokers[withdrawn], "produce t second").await;
-    assert!(!run_cli(middle, "broker can-stop 2").await.status.success());
+    run_ok_with_stderr(&cluster.brokers[withdrawn], "produce t second").await;
+    assert!(!run(middle, "broker can-stop 2", "").await.status.success());
 
     // Without the other end, the majority needs the broker that has withdrawn.
     cluster.cut_off(2 - withdrawn);
     poll_until(async || cluster.brokers[withdrawn].get("/health/ready").await, |(status, _)| *status == 200)
         .await;
-    cli(middle, "produce t third").await;
+    run_ok_with_stderr(middle, "produce t third").await;
     cluster.heal().await;
     assert_eq!(
-        cli(middle, "consume t --from earliest --no-follow -o value").await.0,
+        run_ok_with_stderr(middle, "consume t --from earliest --no-follow -o value").await.0,
         "first\nsecond\nthird\n"
     );
 }
@@ -191,8 +192,8 @@ async fn cut_off_broker_deletes_no_records() {
     let cluster = FirewalledCluster::start(support::config()).await;
     let first = &cluster.brokers[0];
     wait_until_healthy(first).await;
-    cli(first, "topic create t --partitions 1 --replication-factor 1").await;
-    cli(first, "produce t first").await;
+    run_ok_with_stderr(first, "topic create t --partitions 1 --replication-factor 1").await;
+    run_ok_with_stderr(first, "produce t first").await;
     let leader = get(http(first), "/api/v1/topics/t").await.1["partitions"][0]["leader"].as_u64().unwrap();
     let index = usize::try_from(leader).unwrap() - 1;
     cluster.cut_off(index);
@@ -202,7 +203,10 @@ async fn cut_off_broker_deletes_no_records() {
     let result = cluster.brokers[index].node.api().records.delete_records(&context(), partition, None).await;
     assert!(result.unwrap_err().message.contains("has withdrawn"));
     cluster.heal().await;
-    assert_eq!(cli(first, "consume t --from earliest --no-follow -o value").await.0, "first\n");
+    assert_eq!(
+        run_ok_with_stderr(first, "consume t --from earliest --no-follow -o value").await.0,
+        "first\n"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -216,7 +220,7 @@ async fn withdrawn_broker_gets_no_new_partitions_although_it_reaches_the_control
     let id = cluster.brokers[withdrawn].node.metadata().broker_id();
     poll_until(async || controller.node.metadata().image().brokers[&id].fenced, |is_fenced| *is_fenced).await;
 
-    cli(controller, "topic create single --partitions 6 --replication-factor 1").await;
+    run_ok_with_stderr(controller, "topic create single --partitions 6 --replication-factor 1").await;
     let image = controller.node.metadata().image();
     assert!(
         image.topic("single").unwrap().partitions.iter().all(|partition| partition.replica_on(id).is_none())
@@ -274,16 +278,16 @@ async fn operator_is_not_misled_by_a_cut_off_controller() {
     let (cut_off, serving) = (&cluster.brokers[index], &cluster.brokers[(index + 1) % 3]);
     cluster.cut_off(index);
     cluster.wait_for_withdrawal().await;
-    cli(serving, "topic create new --partitions 1 --replication-factor 2").await;
+    run_ok_with_stderr(serving, "topic create new --partitions 1 --replication-factor 2").await;
 
     poll_until(async || serving.node.api().access.is_impaired(), |is_impaired| !is_impaired).await;
     let both = format!("{},{}", cut_off.node.addresses().grpc, serving.node.addresses().grpc);
     // Each command starts with a random address.
     for _ in 0..8 {
-        let output = run_cli_at(&both, "topic describe new").await;
+        let output = run_at(&both, "topic describe new", "").await;
         assert!(output.status.success(), "{output:?}");
     }
-    let plan = cli(cut_off, "cluster recover --dry-run -o table").await.0;
+    let plan = run_ok_with_stderr(cut_off, "cluster recover --dry-run -o table").await.0;
     assert!(plan.contains("missing: unknown"), "{plan}");
     wait_for(cut_off, "/api/v1/explain/cluster", |body| body.to_string().contains("may be cut off")).await;
 }

@@ -13,8 +13,8 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{GroupId, PartitionIndex, TopicIdPartition, TopicPartition};
 
-use crate::log_gaps::cli;
 use crate::security::{self, allow_acl, broker_context, cert_principal, context_for};
+use crate::support::cli::run_ok_with_stderr;
 use crate::support::{TEST_TIMEOUT, TestBroker, config, poll_until, rest, start, start_on, start_with};
 
 /// A member, and what it has last been assigned.
@@ -233,7 +233,7 @@ async fn new_partition_without_a_leader_delays_only_its_own_offset() {
             break brokers.remove(index);
         }
     };
-    cli(&coordinator, "topic create logs.a -p 9 --rf 1").await;
+    run_ok_with_stderr(&coordinator, "topic create logs.a -p 9 --rf 1").await;
     assert_eq!(member.topics(&coordinator).await, ["logs.a"]);
     brokers.pop().unwrap().stop().await;
 

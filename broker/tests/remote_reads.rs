@@ -22,8 +22,9 @@ use wire::record::{Compression, RecordBatchBuilder};
 use wire::topic_name::AUDIT;
 
 use crate::kafka::share_consumer::ShareConsumer;
-use crate::log_gaps::{context, list_offset, rest_values, run_cli, write_transaction};
+use crate::log_gaps::{context, list_offset, rest_values, write_transaction};
 use crate::security::{self, allow_acl, broker_context, cert_principal, context_for};
+use crate::support::cli::run;
 use crate::support::kafka::RawKafkaClient;
 use crate::support::rest::{get, http, send};
 use crate::support::{self, TestBroker, poll_until};
@@ -199,7 +200,7 @@ async fn unreadable_records_are_an_error_and_delay_nothing_else() {
         test.get("topics/t/messages?from=earliest"),
         test.get("topics/t/search?partition=0"),
         test.send("POST groups/g/offsets/reset", json!({ "to": "@1970-01-01T00:00:00.015Z" })),
-        run_cli(&test.broker, "consume t --from earliest --timeout 5s"),
+        run(&test.broker, "consume t --from earliest --timeout 5s", ""),
     );
     for error in
         [page.to_string(), search.to_string(), reset.to_string(), String::from_utf8(output.stderr).unwrap()]

@@ -15,8 +15,8 @@ use wire::pb::broker_client::BrokerClient;
 use wire::record::Compression;
 
 use crate::queues::webhooks::MockWebhookEndpoint;
-use crate::serve::{BrokerProcess, serve_command, spawn_broker};
 use crate::support::kafka::{RawKafkaClient, batch};
+use crate::support::process::{BrokerProcess, serve_command, spawn_broker};
 use crate::support::{self, poll_until, rest};
 
 /// Returns the broker, and its gRPC, HTTP and Kafka addresses.

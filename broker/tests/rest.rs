@@ -935,7 +935,7 @@ async fn websocket_receives_records_while_its_broker_transfers_leaderships() {
     let mut brokers = cluster(3).await;
     let topic = json!({"name": "t", "partitions": 3, "replication_factor": 3});
     assert_eq!(send(http(&brokers[0]), "POST /api/v1/topics", topic).await.0, 201);
-    crate::health::wait_until_healthy(&brokers[0]).await;
+    crate::support::health::wait_until_healthy(&brokers[0]).await;
     let stopping = brokers.remove(2);
     let (mut websocket, api) = (open_socket(http(&stopping), "topic=t").await, stopping.node.api().clone());
     next_frame_with(&mut websocket, "caught_up").await;

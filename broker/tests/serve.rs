@@ -12,17 +12,10 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::net::TcpStream;
 
 use crate::support::poll_until;
+use crate::support::process::{
+    BrokerProcess, altair, serve_command, serve_command_with_http, spawn_broker, wait_for,
+};
 use crate::support::rest::get;
-
-/// Together with `POLL_INTERVAL`, this gives a timeout of 30 seconds.
-const MAX_POLLS: u32 = 3_000;
-const POLL_INTERVAL: Duration = Duration::from_millis(10);
-
-fn altair(args: &[&str]) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_altair"));
-    command.args(args).env_remove("ALTAIR_CONFIG").stdin(Stdio::null());
-    command
-}
 
 fn run(args: &[&str]) -> Output {
     altair(args).output().expect("altair should start")
@@ -32,37 +25,8 @@ fn stderr_text(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
-/// Starts a broker on free ports and waits for its startup log line. Returns the process, a reader for the
-/// rest of the log, and that line.
 fn serve(dir: &Path) -> (Child, BufReader<std::process::ChildStderr>, String) {
     spawn_broker(&mut serve_command(dir))
-}
-
-/// Like [`serve`], for a modified [`serve_command`].
-pub(crate) fn spawn_broker(command: &mut Command) -> (Child, BufReader<std::process::ChildStderr>, String) {
-    let mut child = command.stderr(Stdio::piped()).spawn().expect("altair should start");
-    let mut log = BufReader::new(child.stderr.take().expect("stderr should be piped"));
-    let mut line = String::new();
-    while !line.contains("the broker has started") {
-        line.clear();
-        assert!(
-            log.read_line(&mut line).expect("line should be read") > 0,
-            "the broker exited during startup"
-        );
-    }
-    (child, log, line)
-}
-
-pub(crate) fn serve_command(dir: &Path) -> Command {
-    serve_command_with_http(dir, "127.0.0.1:0")
-}
-
-fn serve_command_with_http(dir: &Path, http: &str) -> Command {
-    let mut command =
-        altair(&["serve", "--grpc-addr", "127.0.0.1:0", "--http-addr", http, "--peer-addr", "127.0.0.1:0"]);
-    command.arg("--data-dir").arg(dir);
-    command.args(["--set", "telemetry.log_format=json", "--set", "kafka.addr=127.0.0.1:0"]);
-    command
 }
 
 fn signal(child: &Child, signal: Signal) {
@@ -71,28 +35,8 @@ fn signal(child: &Child, signal: Signal) {
     kill_process(pid, signal).expect("signal should be sent");
 }
 
-/// Calls `poll` until it returns a value. Panics on timeout.
-pub(crate) fn wait_for<T>(description: &str, mut poll: impl FnMut() -> Option<T>) -> T {
-    for _ in 0..MAX_POLLS {
-        if let Some(value) = poll() {
-            return value;
-        }
-        std::thread::sleep(POLL_INTERVAL);
-    }
-    panic!("timed out waiting for {description}");
-}
-
 fn wait_for_exit(child: &mut Child) -> std::process::ExitStatus {
     wait_for("the broker to exit", || child.try_wait().expect("status should be available"))
-}
-
-pub(crate) struct BrokerProcess(pub(crate) Child);
-
-impl Drop for BrokerProcess {
-    fn drop(&mut self) {
-        drop(self.0.kill());
-        drop(self.0.wait());
-    }
 }
 
 #[test]

@@ -7,7 +7,7 @@ use wire::ids::{PartitionIndex, TopicPartition};
 use wire::pb;
 use wire::pb::groups_client::GroupsClient;
 
-use crate::queues::cli::{run_err, run_json, run_ok};
+use crate::support::cli::{run_err, run_json, run_ok};
 use crate::support::{TEST_TIMEOUT, TestBroker, poll_until, start};
 
 async fn join(broker: &TestBroker) {

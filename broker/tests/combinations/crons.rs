@@ -12,8 +12,8 @@ use futures::poll;
 use serde_json::{Value, json};
 
 use super::mirror_cluster::TestCluster;
-use crate::queues::cli::{run, run_err, run_json, run_ok};
 use crate::security::broker_context;
+use crate::support::cli::{run, run_err, run_json, run_ok};
 use crate::support::rest::{http, send};
 use crate::support::{TEST_TIMEOUT, config, poll_until, start_with_clock};
 

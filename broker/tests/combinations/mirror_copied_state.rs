@@ -329,6 +329,7 @@ async fn group_offsets_beyond_the_message_size_are_mirrored_and_backed_up() {
     }
     target.stop().await;
     let dir = tempfile::tempdir().unwrap();
-    crate::queues::cli::run_ok(&source.0[0], &format!("backup create b --to {}", dir.path().display())).await;
+    crate::support::cli::run_ok(&source.0[0], &format!("backup create b --to {}", dir.path().display()))
+        .await;
     source.stop().await;
 }

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use super::mirror_checks::receive;
 use super::mirror_cluster::TestCluster;
 use crate::log_gaps::rest_values;
-use crate::queues::cli::{run_json, run_ok};
+use crate::support::cli::{run_json, run_ok};
 use crate::support::kafka::{RawKafkaClient, encode_string};
 use crate::support::poll_until;
 use crate::support::rest::{get, http};

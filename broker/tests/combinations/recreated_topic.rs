@@ -6,7 +6,7 @@ use disk::faulty::FaultyDisk;
 use serde_json::json;
 
 use super::mirror_cluster::{TestCluster, context};
-use crate::queues::cli::{run, run_ok};
+use crate::support::cli::{run, run_ok};
 use crate::support::rest::{call, http};
 use crate::support::{TestBroker, config, poll_until, start_on};
 

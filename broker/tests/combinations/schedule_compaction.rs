@@ -8,7 +8,7 @@ use wire::murmur2::partition_for_key;
 use wire::topic_name::SCHEDULE;
 
 use super::mirror_cluster::{TestCluster, context};
-use crate::queues::cli::run_ok;
+use crate::support::cli::run_ok;
 use crate::support::poll_until;
 use crate::support::rest::{call, get, http};
 

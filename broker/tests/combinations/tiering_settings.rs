@@ -7,7 +7,7 @@ use tempfile::TempDir;
 
 use super::mirror_cluster::TestCluster;
 use super::tiered_log::start_broker;
-use crate::queues::cli::{run, run_ok};
+use crate::support::cli::{run, run_ok};
 use crate::support::{TestBroker, poll_until};
 
 async fn start(has_remote_storage: bool) -> (TestCluster, Option<TempDir>) {

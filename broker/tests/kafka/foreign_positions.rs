@@ -6,9 +6,9 @@ use bytes::Buf as _;
 use kafka_server::apis::{fetch, metadata};
 use wire::ids::TopicId;
 
-use crate::log_gaps::{cli, run_cli_at};
-use crate::serve::{BrokerProcess, serve_command, spawn_broker};
+use crate::support::cli::{run_at, run_ok_with_stderr};
 use crate::support::kafka::{FETCH, METADATA, OFFSET_FOR_LEADER_EPOCH, RawKafkaClient, epoch_end_body};
+use crate::support::process::{BrokerProcess, serve_command, spawn_broker};
 use crate::support::{TestBroker, poll_until, start};
 
 /// An epoch from before feature level 14, which does not show its topic.
@@ -22,7 +22,7 @@ const DELETE: &str = "topic delete t --yes";
 
 async fn run_all(broker: &TestBroker, lines: &[&str]) {
     for line in lines {
-        cli(broker, line).await;
+        run_ok_with_stderr(broker, line).await;
     }
 }
 
@@ -55,7 +55,11 @@ async fn recreated_or_restored_topic_is_read_from_its_first_record() {
 async fn start_mirror() -> (TestBroker, TestBroker) {
     let (source, target) = (start().await, start().await);
     run_all(&source, &[CREATE, PRODUCE]).await;
-    cli(&target, &format!("mirror create m --topic t --from {}", source.node.addresses().grpc)).await;
+    run_ok_with_stderr(
+        &target,
+        &format!("mirror create m --topic t --from {}", source.node.addresses().grpc),
+    )
+    .await;
     poll_until(async || epoch_end(&target, OLDER_TOPIC_EPOCH).await, |end| *end == 1).await;
     (source, target)
 }
@@ -74,7 +78,11 @@ async fn position_from_the_source_is_valid_only_up_to_the_copied_records() {
 async fn untranslated_position_in_an_unmarked_copy_is_valid_only_up_to_the_copied_records() {
     let (old, new) = start_mirror().await;
     run_all(&new, &["mirror switchover m --yes", "mirror delete m --yes", PRODUCE]).await;
-    cli(&old, &format!("mirror create m --topic t --failback --from {}", new.node.addresses().grpc)).await;
+    run_ok_with_stderr(
+        &old,
+        &format!("mirror create m --topic t --failback --from {}", new.node.addresses().grpc),
+    )
+    .await;
     poll_until(async || epoch_end(&old, OLDER_TOPIC_EPOCH).await, |end| *end == 2).await;
     for line in ["mirror failover m --yes", "mirror delete m --yes"] {
         run_all(&old, &[line, PRODUCE]).await;
@@ -95,14 +103,14 @@ async fn untranslated_position_at_level_14_is_valid_only_up_to_the_copied_record
         ["grpc", "kafka"].map(|name| started[name].as_str().unwrap().parse::<SocketAddr>().unwrap());
     let run_on_old = async |lines: &[&str]| {
         for line in lines {
-            let output = run_cli_at(grpc, line).await;
+            let output = run_at(grpc, line, "").await;
             assert!(output.status.success(), "{line}: {output:?}");
         }
     };
     let old_epoch_end = async |epoch| request_epoch_end(RawKafkaClient::connect_to(kafka).await, epoch).await;
 
     run_on_old(&["cluster health --wait --timeout 60s", CREATE, PRODUCE]).await;
-    cli(&new, &format!("mirror create m --topic t --from {grpc}")).await;
+    run_ok_with_stderr(&new, &format!("mirror create m --topic t --from {grpc}")).await;
     poll_until(async || epoch_end(&new, OLDER_TOPIC_EPOCH).await, |end| *end == 1).await;
     run_all(&new, &["mirror switchover m --yes", "mirror delete m --yes", PRODUCE]).await;
     run_on_old(&[&format!("mirror create m --topic t --failback --from {}", new.node.addresses().grpc)])
@@ -117,11 +125,19 @@ async fn untranslated_position_at_level_14_is_valid_only_up_to_the_copied_record
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn detached_topic_with_a_similar_name_does_not_invalidate_positions() {
     let (source, target) = start_mirror().await;
-    cli(&source, "topic create t.eu -p 1").await;
-    cli(&target, "mirror update m --topic t --topic t.eu").await;
-    poll_until(async || cli(&target, "topic list -o name").await.0, |names| names.contains("t.eu")).await;
-    cli(&target, "mirror update m --topic t").await;
-    poll_until(async || cli(&target, "topic list -o json").await.0, |list| list.contains("detached")).await;
+    run_ok_with_stderr(&source, "topic create t.eu -p 1").await;
+    run_ok_with_stderr(&target, "mirror update m --topic t --topic t.eu").await;
+    poll_until(
+        async || run_ok_with_stderr(&target, "topic list -o name").await.0,
+        |names| names.contains("t.eu"),
+    )
+    .await;
+    run_ok_with_stderr(&target, "mirror update m --topic t").await;
+    poll_until(
+        async || run_ok_with_stderr(&target, "topic list -o json").await.0,
+        |list| list.contains("detached"),
+    )
+    .await;
     assert_eq!(epoch_end(&target, OLDER_TOPIC_EPOCH).await, 1);
     assert_eq!(epoch_end(&target, UNTRANSLATED_EPOCH).await, 1);
 }
@@ -139,9 +155,12 @@ async fn topic_restored_into_another_cluster_is_read_from_its_first_record() {
 async fn resynchronized_copy_is_read_from_its_first_record() {
     let (source, target) = start_mirror().await;
     run_all(&source, &[DELETE, CREATE, PRODUCE, PRODUCE]).await;
-    poll_until(async || cli(&target, "mirror list -o json").await.0, |list| list.contains(r#""stopped""#))
-        .await;
-    cli(&target, "mirror resync m --topic t --yes").await;
+    poll_until(
+        async || run_ok_with_stderr(&target, "mirror list -o json").await.0,
+        |list| list.contains(r#""stopped""#),
+    )
+    .await;
+    run_ok_with_stderr(&target, "mirror resync m --topic t --yes").await;
     let fetch_last = async || RawKafkaClient::connect(&target).await.fetch("t", 1).await;
     poll_until(fetch_last, |(error, records)| *error == 0 && !records.is_empty()).await;
     assert_eq!(epoch_end(&target, OLDER_TOPIC_EPOCH).await, 0);
@@ -166,7 +185,7 @@ async fn fetch_error(client: &mut RawKafkaClient, TopicId(topic_id): TopicId) ->
 async fn client_cannot_follow_a_renamed_topic_by_its_id() {
     let broker = start().await;
     let mut client = RawKafkaClient::connect(&broker).await;
-    cli(&broker, CREATE).await;
+    run_ok_with_stderr(&broker, CREATE).await;
     let first = only_topic_id(&mut client).await;
     run_all(&broker, &[DELETE, "topic undelete t"]).await;
     assert_eq!(only_topic_id(&mut client).await, first, "the name is unchanged");

@@ -36,7 +36,7 @@ async fn any_broker_describes_the_quorum_and_a_new_leader_fences_idle_sessions()
 
     let topic = json!({"name": "orders", "partitions": 1, "replication_factor": 3});
     assert_eq!(send(http(&brokers[0]), "POST /api/v1/topics", topic).await.0, 201);
-    crate::health::wait_until_healthy(&brokers[0]).await;
+    crate::support::health::wait_until_healthy(&brokers[0]).await;
     let leader = describe_leader(&mut RawKafkaClient::connect(&brokers[0]).await).await;
     let index = usize::try_from(leader - 1).unwrap();
     let mut sessions = Vec::new();
@@ -120,7 +120,7 @@ async fn producer_that_a_transfer_rejects_finds_the_successor_with_its_next_requ
     let context = || RequestContext::anonymous("test", Instant::now() + TEST_TIMEOUT);
     let records = batch(&["v"], Compression::None);
     for is_stop in [false, false, false, true] {
-        crate::health::wait_until_healthy(&brokers[0]).await;
+        crate::support::health::wait_until_healthy(&brokers[0]).await;
         let find_leader = async || {
             let mut client = RawKafkaClient::connect(&brokers[0]).await;
             let index = usize::try_from(describe_leader(&mut client).await - 1).ok()?;
@@ -156,11 +156,11 @@ async fn producer_that_a_transfer_rejects_finds_the_successor_with_its_next_requ
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stopping_leader_waits_for_a_client_that_was_idle_during_the_transfer() {
     let mut brokers = cluster_with_stable_leader().await;
-    crate::health::wait_until_healthy(&brokers[0]).await;
+    crate::support::health::wait_until_healthy(&brokers[0]).await;
     let describe = async || get(http(&brokers[0]), "/api/v1/topics/orders").await.1["partitions"][0].clone();
     let partition = poll_until(describe, |found| found["leader"] == found["preferred_leader"]).await;
     let leader = brokers.remove(usize::try_from(partition["leader"].as_u64().unwrap()).unwrap() - 1);
-    crate::health::wait_until_healthy(&leader).await;
+    crate::support::health::wait_until_healthy(&leader).await;
     let mut client = RawKafkaClient::connect(&leader).await;
     let records = batch(&["v"], Compression::None);
     assert_eq!(client.produce("orders", 0, -1, &records).await.0, 0);

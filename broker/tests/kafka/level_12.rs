@@ -6,8 +6,8 @@ use std::path::Path;
 
 use bytes::{Buf as _, Bytes};
 
-use crate::serve::{BrokerProcess, serve_command, spawn_broker, wait_for};
 use crate::support::kafka::{INIT_PRODUCER_ID, RawKafkaClient, encode_string};
+use crate::support::process::{BrokerProcess, serve_command, spawn_broker, wait_for};
 
 const OFFSET_COMMIT: i16 = 8;
 const OFFSET_FETCH: i16 = 9;

@@ -7,7 +7,8 @@ use wire::ids::{Offset, PartitionIndex, TopicPartition};
 use wire::record::{BATCH_HEADER_LEN, Compression, decode_records, seal};
 
 use super::fetch_sessions::SessionConsumer;
-use crate::log_gaps::{cli, context, rest_values};
+use crate::log_gaps::{context, rest_values};
+use crate::support::cli::run_ok_with_stderr;
 use crate::support::kafka::{PRODUCE, RawKafkaClient, batch, produce_body, request};
 use crate::support::rest::cluster;
 use crate::support::{TEST_TIMEOUT, config, poll_until, start, start_with};
@@ -60,24 +61,24 @@ async fn automatic_compaction_waits_for_segment_ms_and_for_the_default_lag() {
         let mut settings = config();
         settings.topics.min_compaction_lag_ms = default_lag_ms;
         let broker = start_with(settings).await;
-        let cli = async |line: &str| cli(&broker, line).await.0;
+        let cli = async |line: &str| run_ok_with_stderr(&broker, line).await.0;
         // The topic `u` is written last and has no lag, so its compaction shows that one of `t` was due.
         for (topic, setting) in [("t", setting), ("u", "min_compaction_lag_ms=0")] {
-            cli(&format!(
+            run_ok_with_stderr(&format!(
                 "topic create {topic} -p 1 --cleanup compact -c min.cleanable.dirty.ratio=0 -c {setting}"
             ))
             .await;
             for value in ["first", "second"] {
-                cli(&format!("produce {topic} --key k {value}")).await;
+                run_ok_with_stderr(&format!("produce {topic} --key k {value}")).await;
             }
         }
         poll_until(
-            async || cli("consume u --from earliest --count 1").await,
+            async || run_ok_with_stderr("consume u --from earliest --count 1").await,
             |oldest| oldest.contains("second"),
         )
         .await;
         assert_eq!(rest_values(&broker, "from=earliest").await, "first second");
-        cli("topic compact t").await;
+        run_ok_with_stderr("topic compact t").await;
         poll_until(async || rest_values(&broker, "from=earliest").await, |values| values == "second").await;
     }
 }
@@ -89,7 +90,7 @@ async fn broker_setting_compacts_despite_segment_ms() {
     let broker = start_with(settings).await;
     let create = "topic create t -p 1 --cleanup compact -c min.cleanable.dirty.ratio=0 -c segment.ms=1h";
     for line in [create, "produce t --key k first", "produce t --key k second"] {
-        cli(&broker, line).await;
+        run_ok_with_stderr(&broker, line).await;
     }
     poll_until(async || rest_values(&broker, "from=earliest").await, |values| values == "second").await;
 }
@@ -143,7 +144,7 @@ async fn copies_keep_a_pending_reset_and_the_start_of_a_new_partition() {
     for line in
         ["topic update t -p 4 --yes", "produce t --partition 3 a", &format!("backup create b --to {path}")]
     {
-        cli(&source, line).await;
+        run_ok_with_stderr(&source, line).await;
     }
     let (grpc, kafka) = (source.node.addresses().grpc, source.node.address_of("kafka").unwrap());
     for (line, expected) in [
@@ -152,7 +153,7 @@ async fn copies_keep_a_pending_reset_and_the_start_of_a_new_partition() {
         (format!("mirror create m --topic t --from kafka://{kafka}"), &[(0, 1), (1, 0)]),
     ] {
         let target = start().await;
-        cli(&target, &line).await;
+        run_ok_with_stderr(&target, &line).await;
         let committed = async || {
             let request = FetchOffsetsRequest { group: "g".into(), ..Default::default() };
             let found = target.node.api().groups.fetch_offsets(&context(), request).await.unwrap_or_default();
@@ -175,7 +176,7 @@ async fn copies_do_not_guess_the_start_of_a_new_partition_without_a_leader() {
         "topic update t -p 9 --yes",
     ];
     for line in lines {
-        cli(&brokers[0], line).await;
+        run_ok_with_stderr(&brokers[0], line).await;
     }
     let api = brokers[0].node.api().clone();
     let snapshot = async || api.backup.snapshot_transactions(&context(), vec!["t".to_owned()]).await;

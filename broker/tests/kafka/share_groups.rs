@@ -15,7 +15,7 @@ use super::share_consumer::{
 };
 use crate::support::rest::{get, http, send};
 use crate::support::transaction::open_keyed_transaction;
-use crate::support::{TEST_TIMEOUT, TestBroker, config, start, start_on};
+use crate::support::{TEST_TIMEOUT, TestBroker, config, poll_until, start, start_on};
 
 const INVALID_REQUEST: i16 = 42;
 const NON_EMPTY_GROUP: i16 = 68;
@@ -50,16 +50,7 @@ async fn produce(broker: &TestBroker, values: &[&str]) {
 
 /// Polls the REST description of queue `g` until it satisfies `condition`.
 async fn wait_for_queue(broker: &TestBroker, condition: impl Fn(&Value) -> bool) -> Value {
-    let polling = async {
-        loop {
-            let (_, queue) = get(http(broker), "/api/v1/queues/g").await;
-            if condition(&queue) {
-                return queue;
-            }
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    };
-    timeout(TEST_TIMEOUT, polling).await.expect("timed out waiting for the state of the queue")
+    poll_until(async || get(http(broker), "/api/v1/queues/g").await.1, condition).await
 }
 
 async fn cli(broker: &TestBroker, line: &str) -> String {

@@ -17,7 +17,7 @@ use wire::pb;
 use wire::place::time_text;
 use wire::record::{Compression, RecordBatchBuilder, set_transaction};
 
-use super::cli::{run, run_ok};
+use crate::support::cli::{run, run_ok};
 use crate::support::{TEST_TIMEOUT, TestBroker, config, start, start_on};
 
 /// Returns the offsets and values of a single-partition topic.

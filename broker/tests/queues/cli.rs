@@ -1,50 +1,8 @@
 //! Tests of the `altair cli` commands for queue workers and operators, against a broker.
 
-use std::io::Write as _;
-use std::process::{Command, Output, Stdio};
-
+use crate::support::cli::{run, run_err, run_json, run_ok, text};
 use crate::support::{TEST_TIMEOUT, TestBroker, start};
 use serde_json::{Value, json};
-
-/// Runs a CLI command against the in-process broker, with `input` as its standard input.
-pub(crate) async fn run(broker: &TestBroker, args: &str, input: &str) -> Output {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_altair"));
-    command.args(["cli", "--addr", &broker.node.addresses().grpc.to_string()]).args(args.split(' '));
-    command.env_remove("ALTAIR_OUTPUT").env("TOKEN", "planted");
-    command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let input = input.to_owned();
-    let task = tokio::task::spawn_blocking(move || {
-        let mut child = command.spawn().expect("failed to start altair");
-        // The command may exit without reading its input.
-        let _ = child.stdin.take().unwrap().write_all(input.as_bytes());
-        child.wait_with_output().unwrap()
-    });
-    tokio::time::timeout(TEST_TIMEOUT * 2, task)
-        .await
-        .expect("timed out waiting for the command to exit")
-        .unwrap()
-}
-
-fn text(bytes: &[u8]) -> String {
-    String::from_utf8_lossy(bytes).into_owned()
-}
-
-/// Runs a command that must succeed and returns its standard output.
-pub(crate) async fn run_ok(broker: &TestBroker, args: &str) -> String {
-    let output = run(broker, args, "").await;
-    assert!(output.status.success(), "{args}: {}", text(&output.stderr));
-    text(&output.stdout)
-}
-
-pub(crate) async fn run_json(broker: &TestBroker, args: &str) -> Value {
-    serde_json::from_str(&run_ok(broker, &format!("{args} -o json")).await).unwrap()
-}
-
-/// Runs a command that is expected to fail and returns its exit code and standard error.
-pub(crate) async fn run_err(broker: &TestBroker, args: &str) -> (i32, String) {
-    let output = run(broker, args, "").await;
-    (output.status.code().unwrap(), text(&output.stderr))
-}
 
 /// Runs `queue receive` and returns the records, with their leases, as JSON.
 async fn receive(broker: &TestBroker, args: &str) -> Vec<Value> {

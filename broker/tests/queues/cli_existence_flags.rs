@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use super::cli::{run, run_err, run_json, run_ok};
+use crate::support::cli::{run, run_err, run_json, run_ok};
 use crate::support::{TestBroker, start};
 
 /// Checks that the command changes something on its first run, and nothing on its second.

@@ -3,8 +3,8 @@
 use client::{Client, ClientConfig};
 use serde_json::{Value, json};
 
-use super::cli::{run, run_err, run_json, run_ok};
 use super::job_fixture::column;
+use crate::support::cli::{run, run_err, run_json, run_ok};
 use crate::support::rest::start_endpoint;
 use crate::support::{TestBroker, config, poll_until, start, start_with};
 

@@ -10,7 +10,7 @@ use futures::future::join_all;
 use serde_json::{Value, json};
 use wire::pb;
 
-use super::cli::{run, run_ok};
+use crate::support::cli::{run, run_ok};
 use crate::support::kafka::{RawKafkaClient, encode_string};
 use crate::support::rest::{cluster, get, http, send};
 use crate::support::{TEST_TIMEOUT, TestBroker, config, start, start_on};

@@ -6,10 +6,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use serde_json::{Value, json};
 
-use super::cli::run_ok;
 use super::job_fixture::{act, patch, read_topic, start_with_topics, wait_for_backlog, webhook_config};
 use super::rest::{post, produce};
 use super::webhooks::MockWebhookEndpoint;
+use crate::support::cli::run_ok;
 use crate::support::rest::{http, send};
 use crate::support::{poll_until, start_on};
 

@@ -2,8 +2,8 @@
 
 use serde_json::json;
 
-use super::cli::run_ok;
 use super::rest::{post, produce, receive, wait_for};
+use crate::support::cli::run_ok;
 use crate::support::rest::{get, http, send};
 use crate::support::start;
 

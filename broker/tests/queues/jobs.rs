@@ -4,8 +4,8 @@ use std::net::SocketAddr;
 
 use serde_json::{Value, json};
 
-use super::cli::run_ok;
 use super::rest::{durable_config, post, produce, receive, restart, wait_for};
+use crate::support::cli::run_ok;
 use crate::support::rest::{call, cluster, get, http};
 use crate::support::{poll_until, start_with};
 

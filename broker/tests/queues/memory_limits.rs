@@ -8,9 +8,9 @@ use disk::faulty::FaultyDisk;
 use engine::runtime::{Clock, Env, MemoryBudget, MemoryUse, TcpNet};
 use serde_json::{Value, json};
 
-use super::cli::{run, run_ok};
 use super::job_fixture::{act, column, finish, read_topic, wait_for_backlog};
 use super::rest::{durable_config, post, produce, receive, restart, wait_for};
+use crate::support::cli::{run, run_ok};
 use crate::support::rest::{get, http};
 use crate::support::{TestBroker, environment, poll_until, start_in, start_with};
 

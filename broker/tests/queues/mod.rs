@@ -2,7 +2,7 @@
 //! the CLI. Also covers webhooks, and backups, which include queues and groups.
 
 mod backups;
-pub(crate) mod cli;
+mod cli;
 mod cli_existence_flags;
 mod cli_job_actions;
 mod cli_safeguards;

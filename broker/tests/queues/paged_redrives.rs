@@ -4,9 +4,9 @@ use std::net::SocketAddr;
 
 use serde_json::{Value, json};
 
-use super::cli::run_ok;
 use super::job_fixture::{column, read_topic, start_with_topics};
 use super::rest::{post, produce, receive, wait_for};
+use crate::support::cli::run_ok;
 use crate::support::rest::send;
 
 async fn reject(address: SocketAddr, count: usize, pending: usize) {

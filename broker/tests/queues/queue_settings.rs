@@ -14,8 +14,8 @@ use wire::delivery_rate::DeliveryRate;
 use wire::ids::GroupId;
 use wire::topic_pattern::TopicPattern;
 
-use super::cli::{run, run_json, run_ok};
-use crate::serve::{BrokerProcess, serve_command, spawn_broker};
+use crate::support::cli::{run, run_json, run_ok};
+use crate::support::process::{BrokerProcess, serve_command, spawn_broker};
 use crate::support::rest::{get, http, send, start_endpoint};
 use crate::support::{TestBroker, config, poll_until, start_with};
 

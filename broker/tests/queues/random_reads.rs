@@ -5,9 +5,9 @@ use std::sync::Arc;
 use disk::faulty::{DiskStats, FaultyDisk};
 use serde_json::{Value, json};
 
-use super::cli::run_ok;
 use super::job_fixture::{act, column, finish, wait_for_backlog};
 use super::rest::{durable_config, post, receive, restart, wait_for};
+use crate::support::cli::run_ok;
 use crate::support::rest::{get, http};
 use crate::support::{TestBroker, start_on};
 

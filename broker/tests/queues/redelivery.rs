@@ -9,12 +9,12 @@ use wire::error_code::ErrorCode;
 use wire::ids::{Offset, PartitionIndex, ProducerId, TopicPartition};
 use wire::record::{Compression, ProducerStamp, set_producer};
 
-use super::cli::run_ok;
 use super::job_fixture::{act, column, finish, patch, read_topic, start_with_topics, wait_for_backlog};
 use super::rest::{post, produce, receive, wait_for};
 use super::webhooks::MockWebhookEndpoint;
 use crate::security::{self, allow_acl, broker_context, cert_principal, context_for};
 use crate::support::TEST_TIMEOUT;
+use crate::support::cli::run_ok;
 use crate::support::kafka::batch;
 use crate::support::rest::{call, send};
 

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use futures::future::join_all;
 use serde_json::{Value, json};
 
-use super::cli::{run, run_ok};
+use crate::support::cli::{run, run_ok};
 use crate::support::rest::{call, cluster_with, get, http, send};
 use crate::support::{TestBroker, config, start_with};
 

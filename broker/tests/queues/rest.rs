@@ -3,9 +3,9 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use super::cli::run_ok;
+use crate::support::cli::run_ok;
 use crate::support::rest::{call, cluster, get, http, send, start_endpoint};
-use crate::support::{TEST_TIMEOUT, TestBroker, config, start, start_on, start_with};
+use crate::support::{TEST_TIMEOUT, TestBroker, config, poll_until, start, start_on, start_with};
 use broker::config::StorageMode;
 use futures::future::join_all;
 use serde_json::{Value, json};
@@ -40,18 +40,7 @@ pub(super) async fn receive(address: SocketAddr, queue: &str, count: usize) -> V
 
 /// Polls `path` until the response satisfies `condition`.
 pub(crate) async fn wait_for(address: SocketAddr, path: &str, condition: impl Fn(&Value) -> bool) -> Value {
-    let polling = async {
-        loop {
-            let (_, response) = get(address, &format!("/api/v1/{path}")).await;
-            if condition(&response) {
-                return response;
-            }
-            tokio::task::yield_now().await;
-        }
-    };
-    tokio::time::timeout(TEST_TIMEOUT, polling)
-        .await
-        .unwrap_or_else(|_| panic!("timed out waiting for the expected response from {path}"))
+    poll_until(async || get(address, &format!("/api/v1/{path}")).await.1, condition).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -215,11 +204,11 @@ async fn endless_retries_cause_a_warning_and_are_explained() {
     produce(address, "t", &["a", "b", "c"]).await;
     for message in receive(address, "q", 3).await {
         let reject = format!("queue reject q {}", message["lease"].as_str().unwrap());
-        let stderr = String::from_utf8(super::cli::run(&broker, &reject, "").await.stderr).unwrap();
+        let stderr = String::from_utf8(crate::support::cli::run(&broker, &reject, "").await.stderr).unwrap();
         assert!(stderr.contains("no dead-letter topic"), "{stderr}");
     }
     let explanation =
-        String::from_utf8(super::cli::run(&broker, "explain queue q", "").await.stdout).unwrap();
+        String::from_utf8(crate::support::cli::run(&broker, "explain queue q", "").await.stdout).unwrap();
     assert!(explanation.contains("rejected records of q"), "{explanation}");
     broker.stop().await;
 }

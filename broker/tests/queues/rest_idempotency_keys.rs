@@ -5,8 +5,8 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 use wire::ids::PartitionIndex;
 
-use super::cli::run_ok;
 use super::rest::compact;
+use crate::support::cli::run_ok;
 use crate::support::rest::{call, cluster, get, http};
 use crate::support::transaction::open_transaction;
 use crate::support::{TEST_TIMEOUT, TestBroker, start};

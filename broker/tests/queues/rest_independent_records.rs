@@ -2,8 +2,8 @@
 
 use serde_json::{Value, json};
 
-use super::cli::run_ok;
 use super::rest::compact;
+use crate::support::cli::run_ok;
 use crate::support::rest::{call, cluster, get, http, send};
 use crate::support::{TEST_TIMEOUT, TestBroker, start};
 

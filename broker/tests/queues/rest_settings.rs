@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use super::cli::run_ok;
+use crate::support::cli::run_ok;
 use crate::support::rest::{http, send};
 use crate::support::start;
 

@@ -13,7 +13,7 @@ use bytes::Buf as _;
 use client::ClientConfig;
 use tempfile::TempDir;
 
-use super::cli::{run, run_err, run_json, run_ok};
+use crate::support::cli::{run, run_err, run_json, run_ok};
 use crate::support::kafka::{RawKafkaClient, encode_string};
 use crate::support::{self, TEST_TIMEOUT, TestBroker, start, start_with};
 

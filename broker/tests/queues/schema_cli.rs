@@ -2,9 +2,9 @@
 
 use serde_json::{Value, json};
 
-use super::cli::{run_err, run_json, run_ok};
 use super::schema_registry::{PROTO, avro, ok, register};
 use super::schema_validation::{VALID, wait_for_values};
+use crate::support::cli::{run_err, run_json, run_ok};
 use crate::support::rest::{get, http, send};
 use crate::support::{TestBroker, start};
 

@@ -6,8 +6,8 @@ use client::{Client, ClientConfig, ClientError, ConsumedRecord, ErrorCode, Produ
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::cli::run_ok;
 use super::schema_registry::register;
+use crate::support::cli::run_ok;
 use crate::support::rest::{get, http, send};
 use crate::support::{TestBroker, start};
 

@@ -4,8 +4,8 @@ use futures::{SinkExt as _, StreamExt as _};
 use serde_json::{Value, json};
 use tokio_tungstenite::tungstenite::Message;
 
-use super::cli::{run, run_json, run_ok};
 use super::schema_registry::{PROTO, avro, ok, register};
+use crate::support::cli::{run, run_json, run_ok};
 use crate::support::rest::{call, get, http, send};
 use crate::support::{TEST_TIMEOUT, TestBroker, start};
 

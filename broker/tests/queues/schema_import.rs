@@ -4,8 +4,8 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpListener;
 
-use super::cli::{run, run_ok};
 use super::schema_registry::{avro, error_code, ok, register};
+use crate::support::cli::{run, run_ok};
 use crate::support::rest::{get, http, send};
 use crate::support::{TestBroker, start};
 

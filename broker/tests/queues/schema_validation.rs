@@ -13,11 +13,11 @@ use wire::error_code::ErrorCode;
 use wire::ids::{PartitionIndex, TopicPartition};
 use wire::record::{Compression, RecordBatchBuilder, set_transaction};
 
-use super::cli::{run_err, run_json, run_ok};
 use super::schema_registry::{avro, ok, register};
+use crate::support::cli::{run_err, run_json, run_ok};
 use crate::support::kafka::{RawKafkaClient, batch};
 use crate::support::rest::{get, http, send};
-use crate::support::{TEST_TIMEOUT, TestBroker, start};
+use crate::support::{TEST_TIMEOUT, TestBroker, poll_until, start};
 
 /// Values for the Avro schema with id 1, which has one `long`. All bytes are ASCII.
 pub(crate) const VALID: &str = "\0\0\0\0\x01\x0e";
@@ -36,15 +36,9 @@ async fn start_validating(mode: &str) -> TestBroker {
 
 /// Polls `path` until the list `field` of its response has `count` entries, and returns them.
 async fn wait_for_list(broker: &TestBroker, path: &str, field: &str, count: usize) -> Vec<Value> {
-    let deadline = Instant::now() + TEST_TIMEOUT;
-    loop {
-        let (_, response) = get(http(broker), path).await;
-        match response[field].as_array() {
-            Some(entries) if entries.len() == count => return entries.clone(),
-            _ => assert!(Instant::now() < deadline, "{path} does not have {count} entries: {response}"),
-        }
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    let has_count =
+        |response: &Value| response[field].as_array().is_some_and(|entries| entries.len() == count);
+    poll_until(async || get(http(broker), path).await.1, has_count).await[field].as_array().unwrap().clone()
 }
 
 pub(crate) async fn wait_for_values(broker: &TestBroker, topic: &str, count: usize) -> Vec<Value> {

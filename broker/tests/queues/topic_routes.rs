@@ -16,8 +16,8 @@ use tokio::time::Instant;
 use wire::ids::{Offset, PartitionIndex};
 use wire::record::{BatchHeader, OwnedRecord, decode_records};
 
-use super::cli::{run, run_ok};
-use crate::support::{TEST_TIMEOUT, TestBroker, config, start, start_on};
+use crate::support::cli::{run, run_ok};
+use crate::support::{TEST_TIMEOUT, TestBroker, config, poll_until, start, start_on};
 
 /// Partition count of both the source and the target topic.
 const PARTITIONS: u32 = 3;
@@ -40,19 +40,7 @@ async fn records(broker: &TestBroker, topic: &str) -> Vec<Value> {
 
 /// Waits until a topic has at least `count` records, and returns them.
 async fn wait_for_records(broker: &TestBroker, topic: &str, count: usize) -> Vec<Value> {
-    let deadline = Instant::now() + TEST_TIMEOUT;
-    loop {
-        let actual = records(broker, topic).await;
-        if actual.len() >= count {
-            return actual;
-        }
-        assert!(
-            Instant::now() < deadline,
-            "only {} of {count} records arrived in {topic}: {actual:?}",
-            actual.len()
-        );
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
+    poll_until(async || records(broker, topic).await, |records| records.len() >= count).await
 }
 
 async fn run_err(broker: &TestBroker, args: &str) -> String {

@@ -7,8 +7,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use super::cli::{run_err, run_ok};
 use super::schema_registry::register;
+use crate::support::cli::{run_err, run_ok};
 use crate::support::rest::{http, send};
 use crate::support::{TEST_TIMEOUT, TestBroker, start_with};
 use api::{

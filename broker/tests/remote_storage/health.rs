@@ -7,8 +7,8 @@ use futures::future::{BoxFuture, ready};
 use object_storage::{FileEntry, ObjectStore, StoreError};
 
 use super::*;
-use crate::health::{wait_for_condition, wait_until_healthy};
-use crate::log_gaps::run_cli;
+use crate::support::cli::run;
+use crate::support::health::{wait_for_condition, wait_until_healthy};
 
 /// A store that refuses to delete segments until `allows_deletion` is set.
 #[derive(Debug, Default)]
@@ -67,10 +67,10 @@ async fn start_and_upload(disk: &FaultyDisk, store: Arc<dyn ObjectStore>) -> Tes
 async fn refused_deletions_are_reported_but_do_not_block_a_rolling_restart() {
     let store = Arc::<AppendOnlyStore>::default();
     let broker = start_and_upload(&FaultyDisk::without_crashes(), store.clone()).await;
-    assert!(run_cli(&broker, "topic update t --retention 1s --yes").await.status.success());
+    assert!(run(&broker, "topic update t --retention 1s --yes", "").await.status.success());
     wait_for_condition(&broker, &broker, "task-failing", "AccessDenied").await;
-    assert_eq!(run_cli(&broker, "cluster health").await.status.code(), Some(10));
-    assert!(run_cli(&broker, "cluster health --wait").await.status.success());
+    assert_eq!(run(&broker, "cluster health", "").await.status.code(), Some(10));
+    assert!(run(&broker, "cluster health --wait", "").await.status.success());
     store.allows_deletion.store(true, Ordering::Relaxed);
     wait_until_healthy(&broker).await;
 }

@@ -6,7 +6,8 @@ use api::TransactionOutcome;
 use disk::{Disk as _, OpenOptions};
 
 use super::*;
-use crate::log_gaps::{run_cli, write_transaction};
+use crate::log_gaps::write_transaction;
+use crate::support::cli::run;
 
 const URL: &str = "s3://a";
 const SEGMENTS: &str = "/api/v1/quarantined-segments";
@@ -244,7 +245,7 @@ async fn recovery_dry_run_reports_the_remote_records_that_the_survivor_lacks() {
     .await;
     second.stop().await;
     let dry_run = async || {
-        let output = run_cli(&first, "partition recover t/0 --dry-run").await;
+        let output = run(&first, "partition recover t/0 --dry-run", "").await;
         assert!(output.status.success(), "{output:?}");
         String::from_utf8([output.stderr, output.stdout].concat()).unwrap()
     };

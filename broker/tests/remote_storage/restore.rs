@@ -9,7 +9,8 @@ use remote_log::{RemotePartitionDescription, decode_description};
 use tempfile::NamedTempFile;
 
 use super::*;
-use crate::log_gaps::{delete_records, run_cli, write_transaction};
+use crate::log_gaps::{delete_records, write_transaction};
+use crate::support::cli::run;
 
 const URL: &str = "s3://a";
 
@@ -43,7 +44,7 @@ async fn restore(target: &TestBroker, objects: &Objects, flags: &str, exit_code:
         std::fs::write(dir.path().join(name), content).unwrap();
     }
     let output =
-        run_cli(target, format!("backup restore-tiered --from {} {flags}", dir.path().display()).trim())
+        run(target, format!("backup restore-tiered --from {} {flags}", dir.path().display()).trim(), "")
             .await;
     let text = String::from_utf8([output.stderr, output.stdout].concat()).unwrap();
     assert_eq!(output.status.code(), Some(exit_code), "{flags}: {text}");
@@ -238,7 +239,7 @@ async fn error_for_a_lost_only_replica_names_the_restore_instead_of_deletion() {
         .iter()
         .position(|partition| partition["replicas"] == json!([2]));
     second.stop().await;
-    let output = run_cli(&first, &format!("partition recover t/{} --dry-run", lost.unwrap())).await;
+    let output = run(&first, &format!("partition recover t/{} --dry-run", lost.unwrap()), "").await;
     let error = String::from_utf8(output.stderr).unwrap();
     assert!(error.contains("restore-tiered") && !error.contains("delete"), "{error}");
     first.stop().await;

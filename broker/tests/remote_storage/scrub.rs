@@ -6,11 +6,12 @@ use api::TransactionOutcome;
 use disk::Disk as _;
 
 use super::*;
-use crate::health::{wait_for, wait_for_condition, wait_until_healthy};
-use crate::log_gaps::{run_cli, write_transaction};
+use crate::log_gaps::write_transaction;
+use crate::support::cli::run;
+use crate::support::health::{wait_for, wait_for_condition, wait_until_healthy};
 
 async fn scrub(broker: &TestBroker, flags: &str, exit_code: i32) -> Value {
-    let output = run_cli(broker, format!("cluster scrub -o json {flags}").trim()).await;
+    let output = run(broker, format!("cluster scrub -o json {flags}").trim(), "").await;
     assert_eq!(output.status.code(), Some(exit_code), "{output:?}");
     serde_json::from_slice(&output.stdout).unwrap_or_default()
 }

@@ -16,6 +16,7 @@ use wire::topic_name::AUDIT;
 use super::{
     allow_acl, broker_context, cert_principal, context_for, create_user, secure_config, start, wait_for_admin,
 };
+use crate::support::poll_until;
 use crate::support::rest::{call, http};
 use crate::support::start_on;
 
@@ -50,15 +51,9 @@ pub(crate) async fn read_audit_log(api: &Api) -> Vec<Value> {
 /// Waits for a matching entry. Needed for entries that are written asynchronously, without delaying the
 /// response.
 pub(crate) async fn wait_for_entry(api: &Api, predicate: impl Fn(&Value) -> bool) -> Value {
-    let found = tokio::time::timeout(crate::support::TEST_TIMEOUT, async {
-        loop {
-            if let Some(entry) = read_audit_log(api).await.into_iter().find(&predicate) {
-                return entry;
-            }
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
-    });
-    found.await.expect("audit entry should be written")
+    poll_until(async || read_audit_log(api).await.into_iter().find(&predicate), Option::is_some)
+        .await
+        .unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -10,7 +10,7 @@ use tempfile::TempDir;
 
 use super::user_transfer::{CliSession, start_with_admin};
 use super::{PASSWORD, allow_acl, broker_context, create_user, secure_config, wait_for_admin};
-use crate::serve::{BrokerProcess, serve_command, spawn_broker};
+use crate::support::process::{BrokerProcess, serve_command, spawn_broker};
 use crate::support::{self, TestBroker, poll_until, rest};
 
 const DAY_MS: i64 = 86_400_000;

@@ -20,7 +20,7 @@ use crate::support::kafka::{
     INIT_PRODUCER_ID, PRODUCE, RawKafkaClient, SASL_AUTHENTICATE, SASL_HANDSHAKE, batch, encode_string,
     produce_body,
 };
-use crate::support::{self, TEST_TIMEOUT, TestBroker};
+use crate::support::{self, TEST_TIMEOUT, TestBroker, poll_until};
 
 const FIND_COORDINATOR: i16 = 10;
 const JOIN_GROUP: i16 = 11;
@@ -153,12 +153,8 @@ async fn commit_offset(
     response.get_i16()
 }
 
-async fn wait_until(mut condition: impl AsyncFnMut() -> bool) {
-    let deadline = Instant::now() + TEST_TIMEOUT;
-    while !condition().await {
-        assert!(Instant::now() < deadline, "the condition never became true");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+async fn wait_until(condition: impl AsyncFnMut() -> bool) {
+    poll_until(condition, |&holds| holds).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

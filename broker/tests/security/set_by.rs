@@ -5,7 +5,7 @@ use serde_json::Value;
 
 use super::user_transfer::{CliSession, start_with_admin};
 use super::{PASSWORD, broker_context, cert_principal, context_for, secure_config, wait_for_admin};
-use crate::serve::{BrokerProcess, serve_command, spawn_broker};
+use crate::support::process::{BrokerProcess, serve_command, spawn_broker};
 use crate::support::{self, TestBroker, poll_until};
 
 const UNKNOWN_WARNING: &str = "do not record who set";

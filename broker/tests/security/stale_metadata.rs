@@ -13,7 +13,7 @@ use wire::error_code::ErrorCode;
 
 use super::sample_requests::generous_quota;
 use super::{allow_acl, broker_context};
-use crate::queues::cli::run_ok;
+use crate::support::cli::run_ok;
 use crate::support::rest::{call, cluster, http, send};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -5,7 +5,7 @@ use std::process::Command;
 use api::{AclOperation, ResourceKind};
 
 use super::{PASSWORD, allow_acl, broker_context, create_user, start};
-use crate::serve::{BrokerProcess, serve_command, spawn_broker};
+use crate::support::process::{BrokerProcess, serve_command, spawn_broker};
 use crate::support::{self, TestBroker, poll_until};
 
 /// The CLI with the address of a cluster and a login.

@@ -1,7 +1,10 @@
 //! Shared test helpers: an in-process broker that listens on ephemeral loopback ports and is reached through
 //! real sockets.
 
+pub mod cli;
+pub mod health;
 pub mod kafka;
+pub mod process;
 pub mod rest;
 pub mod transaction;
 
@@ -230,13 +233,14 @@ pub async fn poll_until<T: std::fmt::Debug>(
     mut observe: impl AsyncFnMut() -> T,
     done: impl Fn(&T) -> bool,
 ) -> T {
-    let deadline = Instant::now() + TEST_TIMEOUT;
+    let (deadline, mut backoff) = (Instant::now() + TEST_TIMEOUT, Duration::from_millis(1));
     loop {
         let observed = observe().await;
         if done(&observed) {
             return observed;
         }
         assert!(Instant::now() < deadline, "the condition never held; last observed: {observed:?}");
-        tokio::time::sleep(Duration::from_millis(50)).await;
+        tokio::time::sleep(backoff).await;
+        backoff = (2 * backoff).min(Duration::from_millis(50));
     }
 }

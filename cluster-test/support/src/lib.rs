@@ -7,8 +7,25 @@ mod port_reservation;
 use std::fmt::Display;
 use std::io::Write as _;
 use std::net::SocketAddr;
+use std::time::Duration;
 
 pub use port_reservation::{PortReservation, free_addresses};
+use tokio::time::Instant;
+
+/// Timeout for any single wait of a test with brokers in its own process. A healthy machine never reaches it.
+pub const TEST_TIMEOUT: Duration = Duration::from_secs(90);
+
+/// Waits until a condition holds.
+///
+/// # Panics
+/// Panics after [`TEST_TIMEOUT`].
+pub async fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
+    let deadline = Instant::now() + TEST_TIMEOUT;
+    while !condition() {
+        assert!(Instant::now() < deadline, "timed out waiting until {description}");
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+}
 
 /// Returns a loopback address on which nothing is listening, and reserves it until this process exits. Use it
 /// instead of port 0 if the test needs the address while no listener is bound to it.

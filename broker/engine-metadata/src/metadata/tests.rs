@@ -8,6 +8,7 @@ use std::time::Duration;
 use disk::OsDisk;
 use futures::FutureExt as _;
 use raft_store::{DirectIoMode, NodeIdentity, Wal, WalConfig, WalThread, drive_in_thread};
+use test_support::{TEST_TIMEOUT, wait_until};
 use tokio::sync::watch;
 use tokio::time::Instant;
 use uuid::Uuid;
@@ -29,17 +30,6 @@ mod forwarded_batches;
 mod incarnation_renewal;
 mod lost_undelete;
 mod oversized_commands;
-
-const TEST_TIMEOUT: Duration = Duration::from_secs(90);
-
-/// Waits until a condition holds.
-async fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
-    let deadline = Instant::now() + TEST_TIMEOUT;
-    while !condition() {
-        assert!(Instant::now() < deadline, "timed out waiting until {description}");
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
-}
 
 struct TestBroker {
     metadata: Metadata,

@@ -16,7 +16,7 @@ use wire::ids::BrokerId;
 
 use super::super::{broker_context, secure_config, wait_for_admin};
 use super::{TestCa, authenticated_user, client_config, valid_between};
-use crate::serve::serve_command;
+use crate::support::process::serve_command;
 use crate::support::rest::cluster_with;
 use crate::support::{TEST_TIMEOUT, TestBroker, poll_until};
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raft_store::{EntryData, ReplicaHostBroker};
+pub(super) use test_support::{TEST_TIMEOUT, wait_until};
 use tokio::sync::watch;
 use tokio::time::Instant;
 use uuid::Uuid;
@@ -19,17 +20,7 @@ use crate::raft::{
 };
 use crate::runtime::{Clock, Env, FatalShutdown, Net, Random, TaskScope, TcpNet};
 
-pub(super) const TEST_TIMEOUT: Duration = Duration::from_secs(90);
 pub(super) const CLUSTER_ID: Uuid = Uuid::from_u128(0xC1);
-
-/// Waits until a condition holds.
-pub(super) async fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
-    let deadline = Instant::now() + TEST_TIMEOUT;
-    while !condition() {
-        assert!(Instant::now() < deadline, "timed out waiting until {description}");
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
-}
 
 pub(super) struct TestBroker {
     pub(super) id: u32,

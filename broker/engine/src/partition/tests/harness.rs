@@ -10,6 +10,7 @@ use bytes::Bytes;
 use disk::{Disk, FreeSpaceReserve};
 use object_storage::ObjectStore;
 use raft_store::{DirectIoMode, NodeIdentity, Wal, WalConfig, WalThread, drive_in_thread};
+pub(super) use test_support::{TEST_TIMEOUT, wait_until};
 use tokio::sync::watch;
 use tokio::time::Instant;
 use uuid::Uuid;
@@ -27,17 +28,7 @@ use crate::partition::{
 use crate::raft::{GRPC_LISTENER, HTTP_LISTENER, LocalIdentity, PeerHeartbeatConfig, RaftGroups};
 use crate::runtime::{Clock, Env, FatalShutdown, Net, Random, RemoteStorageTuning, TaskScope, TcpNet};
 
-pub(super) const TEST_TIMEOUT: Duration = Duration::from_secs(90);
 pub(super) const TOPIC: TopicId = TopicId(Uuid::from_u128(0x70));
-
-/// Waits until a condition holds.
-pub(super) async fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
-    let deadline = Instant::now() + TEST_TIMEOUT;
-    while !condition() {
-        assert!(Instant::now() < deadline, "timed out waiting until {description}");
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
-}
 
 pub(super) fn test_deadline() -> Instant {
     Instant::now() + TEST_TIMEOUT
