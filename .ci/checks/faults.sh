@@ -94,12 +94,15 @@ check_chaos_tests() {
   fi
 }
 
-define fleet quick,full 'Kafka clients and SDKs in a partition and a recovery, as root; full: every shape [FAULT... | --help]'
+define fleet quick,full 'Kafka clients and SDKs in a partition and a recovery, as root; full: every shape and operation [FAULT... | --help]'
 check_fleet() {
   use_binaries
-  if is_full && [ $# = 0 ]; then set -- shapes disasters --action both; fi
-  ALTAIR_BINARIES=$bin cluster-test/fleet/run "$@"
+  export ALTAIR_BINARIES=$bin
+  if is_full && [ $# = 0 ]; then run_each fleet_{faults,operations}; else cluster-test/fleet/run "$@"; fi
 }
+
+fleet_faults() { cluster-test/fleet/run shapes disasters --action both; }
+fleet_operations() { cluster-test/fleet/run planned --load small-busy --no-late; }
 
 define credentials quick,full 'The procedures of docs/credentials.md under load, as root; full: every client [--help]'
 check_credentials() {

@@ -42,7 +42,7 @@ class Cell:
         victim, workload = self.fixture.victim, copy.deepcopy(self.fixture.workload)
         intact = LEADER + FOLLOWER - victim
         with isolated_cluster(binary, logs) as cluster:
-            copy_tree(self.fixture.directory, cluster.directory)
+            cluster.load(self.fixture.directory)
             for broker in BROKERS:
                 add_spare_wal_file(cluster.directory / str(broker) / "wal")
             for target in self.fixture.targets[self.kind]:

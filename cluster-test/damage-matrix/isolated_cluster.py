@@ -39,10 +39,7 @@ class IsolatedCluster(Cluster):
             "storage.key_index_cache_bytes": "1KiB",
             **SLOW_FAILURE_DETECTION,
             "remote_storage.url": "file:///proc/self/cwd/remote",
-            # Each cell copies the data directories together with their remote storage.
-            "remote_storage.protect_copies": "false",
             "security.enabled": "true",
-            "security.clear_passwords": "true",
             "security.admin.password": PASSWORD,
         }
 
@@ -55,6 +52,13 @@ class IsolatedCluster(Cluster):
         """Copy the files as a simultaneous crash of all running brokers would leave them."""
         with self.paused():
             copy_tree(self.directory, target)
+
+    def load(self, source: Path) -> None:
+        """Copy saved files, which include remote storage, and make this cluster the owner of its objects."""
+        copy_tree(source, self.directory)
+        # `cluster confirm-ownership` does the same, but needs a cluster that works.
+        for marker in self.directory.glob("remote/*/directory-markers/*"):
+            marker.unlink()
 
     @contextmanager
     def paused(self) -> Iterator[None]:

@@ -11,7 +11,7 @@ from damage import list_series, read_sparse
 from fixture import inspect_copies
 from harness.cluster import BROKERS, Document
 from harness.wait import eventually, require
-from isolated_cluster import IsolatedCluster, copy_tree, isolated_cluster
+from isolated_cluster import IsolatedCluster, isolated_cluster
 
 # The broker keeps writing new versions of these files, which can replace the damage before a scrub sees it.
 REWRITTEN = (
@@ -41,7 +41,7 @@ class RunningCell(Cell):
         """Return the outcome, or raise AssertionError or UnavailableError."""
         victim, workload = self.fixture.victim, copy.deepcopy(self.fixture.workload)
         with isolated_cluster(binary, logs) as cluster:
-            copy_tree(self.fixture.directory, cluster.directory)
+            cluster.load(self.fixture.directory)
             for broker in BROKERS:
                 add_spare_wal_file(cluster.directory / str(broker) / "wal")
             cluster.settings["storage.scrub_interval_ms"] = "none"

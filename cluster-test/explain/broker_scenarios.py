@@ -229,7 +229,6 @@ def missing_right() -> Iterator[ClusterAndSubject]:
     def enable_security(broker: Broker) -> None:
         broker.settings |= {
             "security.enabled": "true",
-            "security.clear_passwords": "true",
             "security.admin.name": "admin",
             "security.admin.password": credentials["ALTAIR_PASSWORD"],
         }
