@@ -8,15 +8,15 @@ from pathlib import Path
 
 from clients import ClientSpec
 from fleet_cluster import ADDED_BROKER, KAFKA_DIR, FleetCluster
-from harness.cluster import BROKERS, ROOT, Broker
+from harness.cluster import BROKERS, Broker
+from harness.oracle import JAVA_OPTIONS, ORACLE
 from harness.wait import require, wait_until
 
-ORACLE = str(ROOT / "cluster-test/kafka/oracle")
 # The oracle script determines the first two.
 BASE_PORTS = {"kafka": 19091, "controller": 19191, "peer": 19291}
 ENVIRONMENT = {
     "KAFKA_LIBRARIES": str(KAFKA_DIR / "oracle/libraries"),
-    "JAVA_OPTIONS": "-Xmx512m -XX:+UseSerialGC -XX:TieredStopAtLevel=1 -Dlog4j2.level=INFO",
+    "JAVA_OPTIONS": f"{JAVA_OPTIONS} -Dlog4j2.level=INFO",
     "PORT": str(BASE_PORTS["kafka"] + 1),
     "BROKERS": str(len(BROKERS)),
 }
@@ -100,7 +100,7 @@ class KafkaCluster(FleetCluster):
 
     def command(self, broker: Broker) -> list[str]:
         """Return the command that runs a node."""
-        return [*self.identity_prefix(broker), ORACLE, str(self.directory), "serve", str(broker.number)]
+        return [*self.identity_prefix(broker), str(ORACLE), str(self.directory), "serve", str(broker.number)]
 
     def require_health(self) -> None:
         """Require that every node lists all brokers, and all replicas as in sync."""
