@@ -110,6 +110,6 @@ check_performance() {
     cluster-test/benchmark --suite counts --only instructions,instructions-lz4
   else
     # Exit code 1 reports a cliff, which means nothing for the test build beside other checks.
-    "$bin/perf" --suite sweep --axes partitions --codecs snappy --steps 2 --rate 100 --plot "$logs/sweep.svg" || [ $? = 1 ]
+    "$bin/perf" --suite sweep --axes partitions --codecs snappy --steps 2 --rate 100 || [ $? = 1 ]
   fi
 }

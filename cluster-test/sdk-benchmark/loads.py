@@ -6,6 +6,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
+# The operations that only one driver has. A webhook needs no SDK.
+ONLY_DRIVERS = {"webhook": "go", "finish-mixed": "python"}
 
 
 @dataclass(frozen=True)
@@ -31,10 +33,10 @@ class Language:
     command: tuple[str, ...]
 
     def runs(self, load: Load) -> bool:
-        """Return whether the driver has a load. A webhook needs no SDK, so only one driver receives it."""
+        """Return whether the driver has a load."""
         if self.name == "asyncio":
             return load.operation.startswith("add")
-        return load.operation != "webhook" or self.name == "go"
+        return ONLY_DRIVERS.get(load.operation, self.name) == self.name
 
 
 LOADS = [
@@ -42,6 +44,7 @@ LOADS = [
     Load("add", 64),
     Load("add-delayed", 64),
     Load("finish", 50),
+    Load("finish-mixed", 4, needs_altair=True),
     Load("start"),
     Load("subscribe", needs_altair=True),
     Load("lookup", 64, needs_altair=True),

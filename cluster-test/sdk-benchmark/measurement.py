@@ -62,7 +62,7 @@ def _observe(driver: subprocess.Popen[str], server: Server, load: Load) -> Measu
     if urls and server.create_webhook:
         server.create_webhook(urls[0])
     count = int(expect("end")[0])
-    if load.operation == "finish":
+    if load.operation.startswith("finish"):
         wait_until("every job is acknowledged", server.is_drained, backoff_secs=0.005)
     elapsed, client_cpu, server_cpu = (end - start for start, end in zip(before, read_clocks(), strict=True))
     latencies = sorted(map(float, expect("latencies")))

@@ -2,6 +2,7 @@
 
 import itertools
 import queue
+import random
 import sys
 import threading
 import time
@@ -17,6 +18,8 @@ JOB = {"text": "x" * 200}
 DELAY_SECS = 3600
 BACKLOG_CALLERS = 64
 IDLE_SECS = 0.015
+MAX_MIXED_JOBS = 2400
+SHORT_JOB_SECS, LONG_JOB_SECS = 0.005, 5
 
 Action = Callable[[], object]
 
@@ -102,6 +105,18 @@ def add_backlog(add: Action, count: int) -> Action:
     return handle
 
 
+def finish_mixed_jobs(addresses: str, workers: int, count: int) -> None:
+    """Let workers with one handler each finish a backlog in which one job of a hundred is long."""
+    long_jobs, client = set(random.Random(1).sample(range(count), count // 100)), Client(addresses.split(","))
+    for number in range(count):
+        client.produce(QUEUE, LONG_JOB_SECS if number in long_jobs else SHORT_JOB_SECS)
+    # The measurement ends when the broker has the last acknowledgement.
+    print(f"start\nend {count}\nlatencies")
+    for _ in range(workers):
+        work = partial(Client(addresses.split(",")).work, QUEUE, lambda message: time.sleep(message.json()))
+        threading.Thread(target=work, daemon=True).start()
+
+
 def main() -> None:
     """Run the load of the command line."""
     library, addresses, operation = sys.argv[1:4]
@@ -112,6 +127,8 @@ def main() -> None:
             repeat(lambda _: jobs.add(operation == "add-delayed"), concurrency, secs)
         case "finish", _:
             jobs.work(concurrency, add_backlog(jobs.add, backlog))
+        case "finish-mixed", AltairJobs():
+            finish_mixed_jobs(addresses, concurrency, min(backlog, MAX_MIXED_JOBS))
         case "start", _:
             starts: queue.SimpleQueue[None] = queue.SimpleQueue()
             threading.Thread(target=jobs.work, args=(8, lambda: starts.put(None)), daemon=True).start()

@@ -43,7 +43,7 @@ def running_altair(brokers: int, load: Load) -> Iterator[Server]:
         options = ["--cleanup=compact", "--config=key_index=true"] if load.operation == "lookup" else []
         cluster.cli("topic", "create", QUEUE, *options)
         queue = {"name": QUEUE, "topics": [QUEUE], "from": "earliest"}
-        if not load.needs_altair:
+        if load.operation.startswith(("add", "finish", "start")):
             cluster.create("queues", queue)
         yield Server(
             ",".join(f"http://{address}" for address in cluster.addresses("http").split(",")),

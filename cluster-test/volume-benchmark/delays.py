@@ -1,4 +1,4 @@
-"""The network delay of `just perf latency`: 1 ms for each round trip between brokers."""
+"""Adds 1 ms to each round trip between brokers, as between zones."""
 
 from contextlib import ExitStack
 

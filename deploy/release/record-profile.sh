@@ -27,8 +27,7 @@ static_build "$host_target" "-C profile-generate" altair altair-cli perf
 # The compiler optimizes code that did not run for size, so the benchmarks cover every protocol and kind of consumer.
 train requests key-lookup,low-rate,many-producers,http-single,grpc-single,bulk
 train production lz4,zstd,waiting-senders,replay
-train core produce-100,consume-1k,secured-1k,keyed-queue
-train queues work,push
-train groups commits
+train core produce-100,consume-1k,secured-1k,commits
+train queues work,keyed-queue,push
 train encryption encrypted-1k
 "$llvm_profdata" merge --output "$profile" "$work"/*.profraw

@@ -19,16 +19,12 @@ pub(super) async fn measure_cpu_percent(cluster: &TestCluster, duration: Duratio
     Ok((cluster.usage()?.cpu_seconds - before) / duration.as_secs_f64() * 100.0)
 }
 
-/// Starts a cluster, runs `altair-cli bench` with the given arguments, and stops the cluster.
+/// Starts three brokers, runs `altair-cli bench` with the given arguments, and stops the cluster.
 ///
 /// # Errors
 /// Fails if the cluster does not start or the benchmark fails.
-pub(super) async fn bench_new_cluster(
-    brokers: u32,
-    args: &str,
-    seconds: Option<u64>,
-) -> Result<Measurements> {
-    let cluster = TestCluster::start(brokers).await?;
+pub(super) async fn bench_new_cluster(args: &str, seconds: Option<u64>) -> Result<Measurements> {
+    let cluster = TestCluster::start(3).await?;
     bench_cluster(&cluster.brokers.bootstrap(), &args.split(' ').collect::<Vec<_>>(), seconds).await
 }
 
@@ -82,9 +78,6 @@ fn parse_report(report: &Value) -> Result<Measurements> {
     let bytes = number(&["bytes_per_second"]).context("bytes_per_second")?;
     let mut measurements = Measurements::from([("mib", bytes / f64::from(1 << 20))]);
     measurements.insert("records", number(&["records_per_second"]).context("records_per_second")?);
-    measurements.extend(
-        number(&["arrived_bytes_per_second"]).map(|bytes| ("arrived_mib", bytes / f64::from(1 << 20))),
-    );
     let latency_key = if number(&["end_to_end_ms", "p50"]).is_some() { "end_to_end_ms" } else { "ack_ms" };
     for (name, field) in [("p50", "p50"), ("p99", "p99")] {
         measurements.extend(number(&[latency_key, field]).map(|ms| (name, ms)));
@@ -103,18 +96,11 @@ mod tests {
         let report = serde_json::json!({
             "bytes_per_second": 2_097_152.0, "records_per_second": 2_048.0, "cpu_seconds_per_gb": 9.5,
             "broker_rss_bytes": 1_048_576, "ack_ms": {"p50": 1.0, "p99": 2.0},
-            "end_to_end_ms": {"p50": 3.0, "p99": 4.0}, "arrived_bytes_per_second": 1_048_576.0,
+            "end_to_end_ms": {"p50": 3.0, "p99": 4.0},
         });
         let parsed = parse_report(&report).expect("the report is complete");
-        let expected = [
-            ("arrived_mib", 1.0),
-            ("cpu", 9.5),
-            ("mib", 2.0),
-            ("p50", 3.0),
-            ("p99", 4.0),
-            ("records", 2_048.0),
-            ("rss", 1.0),
-        ];
+        let expected =
+            [("cpu", 9.5), ("mib", 2.0), ("p50", 3.0), ("p99", 4.0), ("records", 2_048.0), ("rss", 1.0)];
         assert_eq!(parsed, Measurements::from(expected));
         assert!(parse_report(&serde_json::json!({"bench": "produce"})).is_err());
     }

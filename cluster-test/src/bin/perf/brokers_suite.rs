@@ -11,7 +11,7 @@ use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::time::Instant;
 
 use super::benchmark_framework::{Benchmark, Measurements, ResultTableRowSpec, RunOptions};
-use super::{cluster_size, mirror_timing, partition_scale_suite};
+use super::{cluster_size, mirror_timing};
 
 /// Maximum time to wait for brokers to become ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -42,7 +42,6 @@ pub(super) fn benchmarks(plan: RunOptions, large_cluster: u32) -> Vec<Benchmark>
                 .at_most(3_000.0),
             ],
         ),
-        partition_scale_suite::idle_benchmark(plan),
         failover_benchmark(),
         cluster_size::benchmark(plan, large_cluster),
         mirror_timing::benchmark(),
@@ -57,7 +56,7 @@ pub(super) fn benchmarks(plan: RunOptions, large_cluster: u32) -> Vec<Benchmark>
 }
 
 /// Failover benchmark: the longest gap between acks when `altair demo` kills a leader under load.
-pub(super) fn failover_benchmark() -> Benchmark {
+fn failover_benchmark() -> Benchmark {
     let gap_row = |description| ResultTableRowSpec::new("gap", "ms", description);
     let rows = vec![
         gap_row("leader killed: longest gap between acks, median").at_most(200.0),

@@ -1,7 +1,7 @@
 //! The `perf` binary: benchmarks Altair, compares it with other systems that are installed on the same
 //! machine, and prints a table of medians and ratios.
 //!
-//! Run it with `cargo run --release -p cluster-test --bin perf -- --suite core`. The tool starts all servers
+//! Run it with `cargo run --release -p cluster-test --bin perf -- --suite production`. The tool starts all servers
 //! itself, one system at a time and in alternating order, so that they are measured under the same
 //! conditions. It cleans up after itself.
 
@@ -13,23 +13,16 @@ mod cluster_size;
 mod core_suite;
 mod counts;
 mod encryption_overhead;
-mod groups;
-mod hardware_limits;
 mod kafka_comparison;
-mod keep_alive_cpu_cost;
 mod keys;
 mod mirror_timing;
-mod nats_cluster;
-mod nats_load;
-mod partition_scale_suite;
+mod offset_commits;
 mod queues;
 mod record_size;
 mod requests;
 mod result_formatting;
 mod security_overhead;
-mod slow_links;
 mod suite_runner;
-mod svg_canvas;
 mod sweep;
 mod unbatched_clients;
 mod wait_for_idle_disks;

@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
-use cluster_test::harness::{TestCluster, cpu_seconds};
+use bytes::{Buf as _, Bytes, BytesMut};
+use cluster_test::harness::TestCluster;
 use futures::future::try_join_all;
 use hdrhistogram::Histogram;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -18,10 +18,8 @@ use tokio::time::Instant;
 use tonic::transport::Channel;
 use wire::pb;
 use wire::pb::broker_client::BrokerClient;
-use wire::record::{Compression, RecordBatchBuilder};
 
 use super::benchmark_framework::Measurements;
-use super::partition_scale_suite::wal_counters;
 
 const CONNECTIONS: usize = 64;
 const REPLICAS: u32 = 3;
@@ -33,9 +31,8 @@ const VALUE: [u8; 100] = [b'x'; 100];
 pub(super) enum Protocol {
     /// One broker receives the records for 12 partitions and forwards them to the leaders.
     Http,
-    /// The records are sent to the leader of a single partition. The same applies to `Kafka`.
+    /// The records are sent to the leader of a single partition.
     Grpc,
-    Kafka,
 }
 
 /// A three-broker cluster with the benchmark topic, and the listener to produce to.
@@ -45,7 +42,7 @@ struct ClusterAndListener {
     address: SocketAddr,
 }
 
-/// Measures unbatched writes. The reported CPU time includes all brokers and this process.
+/// Measures unbatched writes.
 ///
 /// # Errors
 /// Fails if a record is rejected, or if the topic has another number of records than were acknowledged.
@@ -57,19 +54,12 @@ pub(super) async fn measure(
 ) -> Result<Measurements> {
     let target = ClusterAndListener::start(&binary, protocol).await?;
     let warmup_records = target.write(warmup).await?.len();
-    let total_cpu = || anyhow::Ok(target.cluster.usage()?.cpu_seconds + cpu_seconds("self")?);
-    let ((entries, syncs), before) = (wal_counters(&target.cluster).await?, total_cpu()?);
     let latencies = target.write(duration).await?;
-    let (count, cpu_used) = (latencies.len() as f64, total_cpu()? - before);
-    let (replicated_records, after) = (count * f64::from(REPLICAS), wal_counters(&target.cluster).await?);
     let (stored, expected) = (target.count_records().await?, warmup_records + latencies.len());
     ensure!(stored == expected, "the topic has {stored} records instead of {expected}");
     Ok(Measurements::from([
-        ("records", count / duration.as_secs_f64()),
+        ("records", latencies.len() as f64 / duration.as_secs_f64()),
         ("p99", latencies.value_at_quantile(0.99) as f64 / 1e3),
-        ("cpu", cpu_used / count * 1e6),
-        ("in_entry", replicated_records / (after.0 - entries)),
-        ("in_sync", replicated_records / (after.1 - syncs)),
     ]))
 }
 
@@ -84,7 +74,6 @@ impl ClusterAndListener {
         let address = match protocol {
             Protocol::Http => addresses.http,
             Protocol::Grpc => addresses.grpc,
-            Protocol::Kafka => addresses.kafka,
         };
         Ok(Self { cluster, protocol, address })
     }
@@ -128,42 +117,33 @@ async fn write_one_by_one(
     }
 }
 
-/// Returns the length of the first response in a buffer, or `None` while it is incomplete. Fails if the
-/// response reports an error.
-type ResponseLengthFn = fn(&[u8]) -> Result<Option<usize>>;
-
 enum Connection {
     /// A raw TCP connection that sends the same pre-encoded request every time.
-    Plain {
+    Http {
         stream: TcpStream,
         request: Bytes,
         response: BytesMut,
-        response_length: ResponseLengthFn,
     },
     Grpc(BrokerClient<Channel>),
 }
 
 impl Connection {
     async fn open(protocol: Protocol, address: SocketAddr) -> Result<Self> {
-        let (request, response_length): (_, ResponseLengthFn) = match protocol {
-            Protocol::Http => (http_request(address), http_response_length),
-            Protocol::Kafka => (kafka_request()?, kafka_response_length),
-            Protocol::Grpc => {
-                return Ok(Self::Grpc(BrokerClient::connect(format!("http://{address}")).await?));
-            }
-        };
+        if protocol == Protocol::Grpc {
+            return Ok(Self::Grpc(BrokerClient::connect(format!("http://{address}")).await?));
+        }
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
-        Ok(Self::Plain { stream, request, response: BytesMut::with_capacity(4 << 10), response_length })
+        Ok(Self::Http { stream, request: http_request(address), response: BytesMut::with_capacity(4 << 10) })
     }
 
     /// Writes a record and waits until it is acknowledged.
     async fn write(&mut self) -> Result<()> {
         match self {
-            Self::Plain { stream, request, response, response_length } => {
+            Self::Http { stream, request, response } => {
                 stream.write_all(request).await?;
                 loop {
-                    if let Some(length) = response_length(response)? {
+                    if let Some(length) = http_response_length(response)? {
                         response.advance(length);
                         return Ok(());
                     }
@@ -195,36 +175,8 @@ fn http_request(address: SocketAddr) -> Bytes {
     ))
 }
 
-/// Encodes a Kafka Produce request (version 3) with `acks=all`.
-fn kafka_request() -> Result<Bytes> {
-    let mut batch = RecordBatchBuilder::new(Compression::None);
-    batch.push(1, None, Some(&VALUE), &[]);
-    let (batch, mut request) = (batch.build()?, Vec::new());
-    // API key, API version, correlation ID (two halves), null client ID, null transactional ID, acks.
-    [0, 3, 0, 0, -1, -1, -1].into_iter().for_each(|field| request.put_i16(field));
-    // Timeout, topic count.
-    [30_000, 1].into_iter().for_each(|field| request.put_i32(field));
-    request.put_i16(TOPIC.len().try_into()?);
-    request.put_slice(TOPIC.as_bytes());
-    // Partition count, partition index, batch length.
-    [1, 0, batch.len().try_into()?].into_iter().for_each(|field| request.put_i32(field));
-    request.put_slice(&batch);
-    Ok([&u32::try_from(request.len())?.to_be_bytes()[..], &request].concat().into())
-}
-
-fn kafka_response_length(buffer: &[u8]) -> Result<Option<usize>> {
-    /// Position of the error code, which follows the size, correlation ID, topic count, topic name, partition
-    /// count and partition index.
-    const ERROR_CODE_POSITION: usize = 4 + 4 + 4 + 2 + TOPIC.len() + 4 + 4;
-    let Some(length) = buffer.first_chunk() else { return Ok(None) };
-    let Some(response) = buffer.get(..4 + usize::try_from(u32::from_be_bytes(*length))?) else {
-        return Ok(None);
-    };
-    let error = response.get(ERROR_CODE_POSITION..ERROR_CODE_POSITION + 2);
-    ensure!(error == Some(&[0, 0]), "the Kafka listener responded with error code {error:?}");
-    Ok(Some(response.len()))
-}
-
+/// Returns the length of the first response in a buffer, or `None` while it is incomplete. Fails if the
+/// response reports an error.
 fn http_response_length(buffer: &[u8]) -> Result<Option<usize>> {
     let Some(end) = buffer.windows(4).position(|window| window == b"\r\n\r\n") else { return Ok(None) };
     let head = std::str::from_utf8(&buffer[..end])?;

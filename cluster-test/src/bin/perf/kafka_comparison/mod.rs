@@ -6,4 +6,3 @@ pub(super) mod oracle;
 pub(super) mod ratio_plot;
 
 pub(super) const KAFKA: &str = "Kafka";
-pub(super) const KAFKA_SYNC: &str = "Kafka, flush.messages=1";

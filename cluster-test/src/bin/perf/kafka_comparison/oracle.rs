@@ -26,7 +26,7 @@ pub(crate) fn is_available() -> bool {
 ///
 /// # Errors
 /// Fails if Kafka cannot be downloaded.
-pub(super) fn oracle_command(work_dir: &Path) -> Result<Command> {
+pub(crate) fn oracle_command(work_dir: &Path) -> Result<Command> {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("kafka/oracle");
     let libraries = match std::env::var_os(LIBRARIES_ENV) {
         Some(libraries) => PathBuf::from(libraries),

@@ -8,7 +8,6 @@ use cluster_test::harness::{TestCluster, eventually};
 use local_cluster::supervise::http_get;
 
 use super::workload::{KeyValueStore, VALUE, key_name};
-use crate::partition_scale_suite::sum_metric;
 
 const TOPIC: &str = "table";
 const PARTITIONS: u32 = 12;
@@ -62,4 +61,13 @@ impl KeyValueStore for AltairTable {
         let record = ProducerRecord::new(TOPIC, VALUE).key(key);
         Ok(self.client.put_if(record, Condition::Offset(revision)).await?.offset)
     }
+}
+
+/// Sums a Prometheus metric over all of its label sets.
+fn sum_metric(metrics: &str, name: &str) -> f64 {
+    let parse_value = |line: &str| {
+        let rest = line.strip_prefix(name)?;
+        rest.starts_with([' ', '{']).then(|| rest.rsplit(' ').next()?.parse::<f64>().ok()).flatten()
+    };
+    metrics.lines().filter_map(parse_value).sum()
 }

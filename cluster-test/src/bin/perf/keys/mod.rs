@@ -3,6 +3,7 @@
 mod altair_table;
 mod index_cost;
 mod nats_bucket;
+mod nats_cluster;
 mod workload;
 
 use std::path::PathBuf;
@@ -13,10 +14,10 @@ use cluster_test::harness::{TestCluster, altair};
 
 use self::altair_table::AltairTable;
 use self::nats_bucket::NatsBucket;
+pub(super) use self::nats_cluster::NatsFsyncPolicy;
 use super::benchmark_framework::{
     ALTAIR, Benchmark, FSYNC_ALL, Measurements, ResultTableRowSpec, RunOptions, SystemUnderTest,
 };
-use super::nats_cluster::NatsFsyncPolicy;
 
 const NATS: &str = "NATS KV";
 const NATS_STRICT: &str = "NATS KV, leader reads and sync always";

@@ -3,16 +3,19 @@
 //! NATS KV is a client-side convention on top of a JetStream stream. This module configures the stream and
 //! sends the requests as the `kv` module of `async-nats` does, and can also read through the stream's leader.
 
+use std::time::Duration;
+
 use anyhow::Result;
 use async_nats::header::NATS_EXPECTED_LAST_SUBJECT_SEQUENCE;
+use async_nats::jetstream::context::ContextBuilder;
 use async_nats::jetstream::stream::{Config, DiscardPolicy, Stream};
 use async_nats::{HeaderMap, HeaderValue, jetstream};
 use futures::{StreamExt as _, TryStreamExt as _};
 
+use super::nats_cluster::{NatsCluster, NatsFsyncPolicy, stream_config};
 use super::workload::{KeyValueStore, VALUE, key_name};
-use crate::nats_cluster::{NatsCluster, NatsFsyncPolicy, stream_config};
-use crate::nats_load::connect_jetstream;
 
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Number of writes in flight while the bucket is loaded.
 const LOAD_CONCURRENCY: usize = 512;
 /// NATS can reject a conditional write with this error just after it acknowledged the key's previous write.
@@ -33,7 +36,10 @@ impl NatsBucket {
     /// which comes closest to Altair's guarantees.
     pub(super) async fn start(sync: NatsFsyncPolicy, keys: u32) -> Result<Self> {
         let servers = NatsCluster::start(sync).await?;
-        let context = connect_jetstream(&servers).await?;
+        let context = ContextBuilder::new()
+            .timeout(RESPONSE_TIMEOUT)
+            .ack_timeout(RESPONSE_TIMEOUT)
+            .build(servers.connect().await?);
         let reads_any_replica = sync == NatsFsyncPolicy::Default;
         let config = Config {
             subjects: vec![subject(">")],

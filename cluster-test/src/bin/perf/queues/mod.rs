@@ -53,6 +53,7 @@ pub(super) fn benchmarks() -> Vec<Benchmark> {
                 rate_row("batched", "records per second, acknowledged in batches of up to 1,000", 100_000.0),
             ],
         ),
+        keyed_benchmark(),
         Benchmark::altair_only(
             "push",
             "webhook delivery to an endpoint that accepts every request",
@@ -98,7 +99,7 @@ pub(super) fn benchmarks() -> Vec<Benchmark> {
 
 /// Benchmark of a keyed queue with few keys, in which each record waits for the previous record with the same
 /// key.
-pub(super) fn keyed_benchmark() -> Benchmark {
+fn keyed_benchmark() -> Benchmark {
     let description = "keyed queue, 4 keys, 20 workers";
     Benchmark::altair_only(
         "keyed-queue",

@@ -10,6 +10,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use cluster_test::harness::{disk_read_bytes, thread_cpu_seconds};
 use serde::Deserialize;
+use tokio::time::Instant;
 
 use crate::benchmark_framework::Measurements;
 use crate::kafka_comparison::cluster::BenchmarkCluster;
@@ -61,6 +62,19 @@ pub(crate) fn run_load(cluster: &BenchmarkCluster, flags: &str, duration: Durati
     let [(_, before), (report, after)] =
         samples.first_chunk().context("the load client printed no report")?;
     Ok(LoadResult { client: serde_json::from_str(report)?, brokers: after.since(before) })
+}
+
+/// Like [`run_load`], but the measured period also includes the time to write the page cache to disk afterwards.
+pub(super) fn run_load_and_sync(
+    cluster: &BenchmarkCluster,
+    flags: &str,
+    duration: Duration,
+) -> Result<LoadResult> {
+    let mut result = run_load(cluster, flags, duration)?;
+    let started = Instant::now();
+    rustix::fs::sync();
+    result.client.seconds += started.elapsed().as_secs_f64();
+    Ok(result)
 }
 
 /// Builds the client next to this executable on the first call, and returns its path.

@@ -3,11 +3,10 @@
 //! replaces a peer that is not measured.
 
 mod disk_contention;
-mod disk_limit;
 pub(super) mod faulty_broker;
-pub(super) mod injected_latency;
 mod latency;
 mod load_client;
+mod producer_perf_test;
 mod production;
 mod warm_cluster;
 
@@ -16,20 +15,17 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::Result;
-use cluster_test::harness::{TestCluster, altair};
+use cluster_test::harness::altair;
 
 pub(super) use self::load_client::run_load;
 use self::warm_cluster::{BULK_FLAGS, WarmCluster};
-use super::altair_bench_runner::bench_cluster;
 use super::benchmark_framework::{
     ALTAIR, Benchmark, FSYNC_ALL, Measurements, ResultTableRowSpec, RunOptions, SystemUnderTest,
 };
 use super::kafka_comparison::cluster::BenchmarkCluster;
 use super::kafka_comparison::{KAFKA, jit};
-use super::nats_cluster::NatsFsyncPolicy;
-use super::nats_load::NatsPublishParams;
+use super::keys::{self, NatsFsyncPolicy};
 use super::unbatched_clients::{self, Protocol};
-use super::{core_suite, keys};
 
 pub(super) const BASELINE: &str = "baseline";
 const SINGLE_RECORD_WARMUP: Duration = Duration::from_secs(1);
@@ -66,11 +62,9 @@ impl RequestSuite {
             ),
             self.single_records("http-single", "single records, 64 HTTP connections", Protocol::Http),
             self.single_records("grpc-single", "single records, 64 gRPC connections", Protocol::Grpc),
-            self.produce_1k(),
         ];
         all.extend(self.kafka_comparisons());
         all.extend(disk_contention::benchmarks(self.options));
-        all.push(disk_limit::benchmark(self.max_kafka_warmup));
         all
     }
 
@@ -122,22 +116,6 @@ impl RequestSuite {
         Benchmark::new(name, description, systems, vec![rate.relative_to(BASELINE).at_least(2.0)])
     }
 
-    fn produce_1k(&self) -> Benchmark {
-        let duration = self.options.duration;
-        let nats = self.with_nats.then(|| {
-            core_suite::nats_system(NatsFsyncPolicy::Default, NatsPublishParams::default(), duration)
-        });
-        let description = "Rust SDK, 12 partitions, 1 KiB records, one producer";
-        let rate = ResultTableRowSpec::new("mib", "MiB/s", description);
-        let rows = vec![compare(rate, nats.as_ref().map(|system| system.name), 7.0)];
-        let systems = self.systems(nats, move |binary| async move {
-            let cluster = TestCluster::start_binary(&binary, 3).await?;
-            let args: Vec<_> = core_suite::PRODUCE_1K_ARGS.split(' ').collect();
-            bench_cluster(&cluster.brokers.bootstrap(), &args, Some(duration.as_secs())).await
-        });
-        Benchmark::new("produce-1k", description, systems, rows)
-    }
-
     fn kafka_comparisons(&self) -> [Benchmark; 3] {
         let duration = self.options.duration;
         let mut clusters = vec![WarmCluster::altair(ALTAIR, altair())];
@@ -162,7 +140,7 @@ impl RequestSuite {
             Benchmark::new(name, description, clusters.iter().map(system).collect(), rows)
         };
         [
-            // The disk limits these, as the benchmark `disk-limit` shows.
+            // The disk limits these.
             bulk("bulk", "bulk writes with franz-go, 12 partitions, 1 KiB records", 1024, None),
             bulk(
                 "bulk-small",

@@ -1,17 +1,22 @@
-//! The `production` suite: compressed batches, replays, transactions, many active partitions and small records.
-//! It measures Kafka and the baseline in the same run.
+//! The `production` suite: compressed batches, Kafka's producer benchmark, replays, transactions, many active partitions
+//! and small records. It measures Kafka and the baseline in the same run.
 
 use std::path::PathBuf;
 use std::rc::Rc;
+use std::time::Duration;
 
+use anyhow::Result;
 use cluster_test::harness::{TestCluster, altair, altair_cli};
 
+use super::load_client::run_load_and_sync;
 use super::warm_cluster::{WarmCluster, WarmupLoads};
-use super::{BASELINE, CPU_ROW, RequestSuite, run_load};
+use super::{BASELINE, CPU_ROW, RequestSuite, producer_perf_test, run_load};
 use crate::altair_bench_runner::bench_with_options;
-use crate::benchmark_framework::{ALTAIR, Benchmark, FSYNC_ALL, ResultTableRowSpec as Row, SystemUnderTest};
+use crate::benchmark_framework::{
+    ALTAIR, Benchmark, FSYNC_ALL, Measurements, ResultTableRowSpec as Row, SystemUnderTest,
+};
 use crate::kafka_comparison::cluster::BenchmarkCluster;
-use crate::kafka_comparison::{KAFKA, jit};
+use crate::kafka_comparison::{KAFKA, jit, oracle};
 
 const UNCOMPRESSED: &str = "Altair, uncompressed";
 const LZ4_FLAGS: &str = "-linger 5ms -size 500 -compression lz4";
@@ -31,6 +36,26 @@ const KAFKA_WARMUP: WarmupLoads = &[
     ("-topic transactions -size 100 -linger 10ms -transaction 10 -producers 8", 3),
 ];
 
+/// A load on one of the clusters that the benchmarks share.
+#[derive(Clone, Copy)]
+enum Load {
+    /// The franz-go client with these flags.
+    Plain(&'static str),
+    /// The same, with a final sync. Kafka would otherwise leave most of its writes for after the measurement.
+    Synced(&'static str),
+    PerfTest,
+}
+
+impl Load {
+    fn run(self, cluster: &BenchmarkCluster, duration: Duration) -> Result<Measurements> {
+        match self {
+            Self::Plain(flags) => Ok(run_load(cluster, flags, duration)?.measurements()),
+            Self::Synced(flags) => Ok(run_load_and_sync(cluster, flags, duration)?.measurements()),
+            Self::PerfTest => producer_perf_test::measure(cluster, duration),
+        }
+    }
+}
+
 impl RequestSuite {
     pub(crate) fn production_benchmarks(&self) -> Vec<Benchmark> {
         let mut clusters = vec![WarmCluster::altair(ALTAIR, altair())];
@@ -39,43 +64,66 @@ impl RequestSuite {
         );
         clusters.extend(self.baseline.clone().map(|binary| WarmCluster::altair(BASELINE, binary)));
         let duration = self.options.duration;
-        let system = |cluster: &Rc<WarmCluster>, flags: &'static str| {
-            cluster.system(move |cluster| Ok(run_load(cluster, flags, duration)?.measurements()))
+        let system = |cluster: &Rc<WarmCluster>, load: Load| {
+            cluster.system(move |cluster| load.run(cluster, duration))
         };
-        let compare = |name, flags, rate: Row, cpu: Row| {
+        let compare = |name, load, rate: Row, cpu: Row| {
             let mut rows = Vec::new();
             if self.with_kafka {
                 rows.extend([rate.relative_to(KAFKA), cpu.relative_to(KAFKA), jit::table_row(KAFKA)]);
             }
             rows.extend([rate, cpu].map(|row| Row { target: None, ..row.relative_to(BASELINE) }));
-            let systems = clusters.iter().map(|cluster| system(cluster, flags)).collect();
+            let systems = clusters.iter().map(|cluster| system(cluster, load)).collect();
             Benchmark::new(name, rate.description, systems, rows)
         };
         let rate = |description| Row::new("records", "records/s", description);
-        let mut waiting =
-            compare("waiting-senders", WAITING_LZ4_FLAGS, rate("64 senders that wait, lz4"), CPU_ROW);
-        waiting.systems.push(SystemUnderTest { name: UNCOMPRESSED, ..system(&clusters[0], WAITING_FLAGS) });
+        let mut waiting = compare(
+            "waiting-senders",
+            Load::Plain(WAITING_LZ4_FLAGS),
+            rate("64 senders that wait, lz4"),
+            CPU_ROW,
+        );
+        waiting
+            .systems
+            .push(SystemUnderTest { name: UNCOMPRESSED, ..system(&clusters[0], Load::Plain(WAITING_FLAGS)) });
         let codec_rows = [rate("lz4 against no compression").at_least(0.9), CPU_ROW];
         waiting.rows.extend(codec_rows.map(|row| row.relative_to(UNCOMPRESSED)));
-        vec![
-            compare("lz4", LZ4_FLAGS, rate("lz4 at full speed").at_least(1.1), CPU_ROW.at_most(0.75)),
-            compare("zstd", ZSTD_FLAGS, rate("zstd at full speed").at_least(1.05), CPU_ROW.at_most(0.8)),
+        let mut perf_test = compare("perf-test", Load::PerfTest, rate("kafka-producer-perf-test"), CPU_ROW);
+        perf_test.rows.push(Row::new("p99", "ms", "… p99 ack latency").relative_to(KAFKA));
+        let benchmarks = [
+            compare(
+                "lz4",
+                Load::Synced(LZ4_FLAGS),
+                rate("lz4 at full speed").at_least(1.1),
+                CPU_ROW.at_most(0.75),
+            ),
+            compare(
+                "zstd",
+                Load::Synced(ZSTD_FLAGS),
+                rate("zstd at full speed").at_least(1.05),
+                CPU_ROW.at_most(0.8),
+            ),
             waiting,
             compare(
                 "replay",
-                REPLAY_FLAGS,
+                Load::Plain(REPLAY_FLAGS),
                 rate("replay from the page cache"),
                 Row::new("cpu", "µs", "… brokers' CPU time per KiB").at_most(1.3),
             ),
             compare(
                 "transactions",
-                TRANSACTION_FLAGS,
+                Load::Plain(TRANSACTION_FLAGS),
                 Row::new("records", "transactions/s", "transactions of 10 records"),
                 Row::new("cpu", "µs", "… brokers' CPU time per transaction"),
             ),
-            self.active_partitions(),
-            self.sdk_small_records(),
-        ]
+        ];
+        // Benchmarks that share the clusters are adjacent, so that these do not run during the others.
+        let perf_test = oracle::is_available().then_some(perf_test);
+        benchmarks
+            .into_iter()
+            .chain(perf_test)
+            .chain([self.active_partitions(), self.sdk_small_records()])
+            .collect()
     }
 
     fn active_partitions(&self) -> Benchmark {

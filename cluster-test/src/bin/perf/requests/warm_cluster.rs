@@ -12,13 +12,14 @@ use super::load_client::run_load;
 use crate::benchmark_framework::{FSYNC_ALL, Measurements, SystemUnderTest};
 use crate::kafka_comparison::cluster::BenchmarkCluster;
 use crate::kafka_comparison::{KAFKA, jit};
-use crate::nats_load::FULL_SPEED_WARMUP;
 
 /// The client's flags for bulk writes, and for end-to-end latency.
 pub(super) const BULK_FLAGS: &str = "-linger 5ms";
 pub(super) const LATENCY_FLAGS: &str = "-linger 1ms -consumers 1";
 /// The topic that the warm-up of Altair fills.
 pub(super) const WARMUP_TOPIC: &str = "warmup";
+/// Until the WAL reuses its files, the disk is partly busy creating them.
+const ALTAIR_WARMUP: Duration = Duration::from_secs(8);
 /// A JVM warms up with the number of requests, so most of a round sends small batches.
 const UNCOMPRESSED_WARMUP: WarmupLoads = &[("-linger 1ms -consumers 1 -rate 5000", 4), (BULK_FLAGS, 1)];
 
@@ -81,7 +82,7 @@ impl WarmCluster {
             BrokerKind::Altair { binary } => {
                 let cluster = BenchmarkCluster::start_altair(binary).await?;
                 let flags = format!("{BULK_FLAGS} -warmup 0s -topic {WARMUP_TOPIC}");
-                run_load(&cluster, &flags, FULL_SPEED_WARMUP)?;
+                run_load(&cluster, &flags, ALTAIR_WARMUP)?;
                 cluster
             }
             BrokerKind::Kafka { loads, max_warmup } => {

@@ -2,12 +2,9 @@
 //! which the latency or the CPU time per record jumps.
 
 mod axis;
-mod plot;
 mod series;
 mod step_runner;
 mod table;
-
-use std::path::Path;
 
 use anyhow::Result;
 use clap::ValueEnum;
@@ -35,7 +32,7 @@ pub(super) struct Sweep {
 
 impl Sweep {
     /// Prints a Markdown table, and returns whether it has no cliff.
-    pub(super) async fn run(&self, mut runner: StepRunner, plot_path: Option<&Path>) -> Result<bool> {
+    pub(super) async fn run(&self, mut runner: StepRunner) -> Result<bool> {
         let mut results = Vec::new();
         table::print_header();
         for &axis in &self.axes {
@@ -43,11 +40,7 @@ impl Sweep {
             by_codec.iter().for_each(table::print_rows);
             results.push(by_codec);
         }
-        let cliffs = table::print_summary(&results);
-        if let Some(path) = plot_path {
-            plot::draw(&results, path)?;
-        }
-        Ok(cliffs == 0)
+        Ok(table::print_summary(&results) == 0)
     }
 
     /// The codecs take turns within a step, so that they share its topic.

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use async_nats::jetstream;
-use cluster_test::harness::{cpu_seconds, find_executable, rss_bytes};
+use cluster_test::harness::find_executable;
 use local_cluster::supervise::free_addresses;
 use tokio::time::Instant;
 
@@ -18,7 +18,7 @@ const RETRY_BACKOFF: Duration = Duration::from_millis(200);
 
 /// When a NATS server syncs a message to disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum NatsFsyncPolicy {
+pub(crate) enum NatsFsyncPolicy {
     /// Sync every two minutes, long after the message is acknowledged.
     Default,
     /// Sync before the message is acknowledged.
@@ -102,22 +102,6 @@ impl NatsCluster {
     /// Fails if no server responds.
     pub(super) async fn connect(&self) -> Result<async_nats::Client> {
         Ok(async_nats::connect(self.urls.as_slice()).await?)
-    }
-
-    /// Returns the total CPU time that the servers have used, in seconds.
-    ///
-    /// # Errors
-    /// Fails if a server has exited.
-    pub(super) fn cpu_seconds(&self) -> Result<f64> {
-        self.children.iter().map(|child| cpu_seconds(&child.id().to_string())).sum()
-    }
-
-    /// Returns the total resident memory of the servers, in bytes.
-    ///
-    /// # Errors
-    /// Fails if a server has exited.
-    pub(super) fn rss_bytes(&self) -> Result<f64> {
-        self.children.iter().map(|child| rss_bytes(&child.id().to_string())).sum()
     }
 }
 
