@@ -8,11 +8,11 @@ use disk::Disk as _;
 use disk::faulty::{FaultAction, FaultyDisk, OpKind};
 use engine::metadata::claim::{ClaimBatch, ClaimKind};
 use engine::metadata::command::Command;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::support::health::{wait_for, wait_for_condition, wait_until_healthy};
 use crate::support::rest::{get, http, send};
-use crate::support::{TestBroker, config, poll_until, start_on};
+use crate::support::{config, poll_until, start_on};
 
 fn remove_files(disk: &FaultyDisk, dir: &Path) {
     for entry in disk.list(dir).unwrap() {

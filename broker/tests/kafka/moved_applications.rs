@@ -64,21 +64,21 @@ async fn automatic_compaction_waits_for_segment_ms_and_for_the_default_lag() {
         let cli = async |line: &str| run_ok_with_stderr(&broker, line).await.0;
         // The topic `u` is written last and has no lag, so its compaction shows that one of `t` was due.
         for (topic, setting) in [("t", setting), ("u", "min_compaction_lag_ms=0")] {
-            run_ok_with_stderr(&format!(
+            cli(&format!(
                 "topic create {topic} -p 1 --cleanup compact -c min.cleanable.dirty.ratio=0 -c {setting}"
             ))
             .await;
             for value in ["first", "second"] {
-                run_ok_with_stderr(&format!("produce {topic} --key k {value}")).await;
+                cli(&format!("produce {topic} --key k {value}")).await;
             }
         }
         poll_until(
-            async || run_ok_with_stderr("consume u --from earliest --count 1").await,
+            async || cli("consume u --from earliest --count 1").await,
             |oldest| oldest.contains("second"),
         )
         .await;
         assert_eq!(rest_values(&broker, "from=earliest").await, "first second");
-        run_ok_with_stderr("topic compact t").await;
+        cli("topic compact t").await;
         poll_until(async || rest_values(&broker, "from=earliest").await, |values| values == "second").await;
     }
 }

@@ -1,7 +1,7 @@
 //! Tests of the `altair cli` commands for queue workers and operators, against a broker.
 
-use crate::support::cli::{run, run_err, run_json, run_ok, text};
-use crate::support::{TEST_TIMEOUT, TestBroker, start};
+use crate::support::cli::{run, run_err, run_json, run_ok};
+use crate::support::{TestBroker, start};
 use serde_json::{Value, json};
 
 /// Runs `queue receive` and returns the records, with their leases, as JSON.

@@ -1,7 +1,5 @@
 //! Tests that every write path validates records against the schema registry.
 
-use std::time::Duration;
-
 use api::{
     Acks, InitTransactionalProducerRequest, ProduceItem, ProducePayload, ProduceRequest, RequestContext,
 };

@@ -10,7 +10,6 @@ use api::{
     UnencodedRecord,
 };
 use bytes::{Buf as _, Bytes};
-use tokio::time::Instant;
 use wire::error_code::ErrorCode;
 use wire::ids::{Offset, PartitionIndex, ProducerId, TopicPartition};
 use wire::record::{Compression, set_producer, set_transaction};

@@ -31,7 +31,7 @@ pub async fn run_at(grpc: impl ToString, args: &str, input: &str) -> Output {
         .unwrap()
 }
 
-pub fn text(bytes: &[u8]) -> String {
+fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
