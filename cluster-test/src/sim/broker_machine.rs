@@ -196,6 +196,12 @@ impl SimBrokerMachine {
         self.state().phase.clone()
     }
 
+    /// Returns true during a graceful stop.
+    pub(super) fn is_stopping(&self) -> bool {
+        let state = self.state();
+        state.phase == BrokerPhase::Running && state.stop.is_cancelled()
+    }
+
     /// Returns the mirror layer of the broker, if it is running. Do not keep it across a step.
     pub(super) fn mirror_layer(&self) -> Option<Arc<MirrorLayer>> {
         let state = self.state();

@@ -29,6 +29,8 @@ use crate::harness::cpu_seconds;
 
 /// Timeout for a new cluster to bootstrap, in simulated time.
 const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(30);
+/// If a graceful stop takes longer, its remaining time counts toward [`WRITABLE_TIMEOUT`].
+const MAX_WAIT_FOR_STOP: Duration = Duration::from_secs(5);
 /// Every partition must accept writes again within this simulated time after the faults are healed.
 const WRITABLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Every client must make progress within this simulated time after the faults are healed.
@@ -141,7 +143,7 @@ impl SimRun {
         if self.has_violation() {
             return Ok(());
         }
-        self.nemesis.heal(&mut self.world);
+        self.heal()?;
         self.check_liveness()?;
         if self.has_violation() {
             return Ok(());
@@ -251,6 +253,20 @@ impl SimRun {
             && let Err(error) = unclean_recovery::run_if_planned(&mut self.world)
         {
             self.signals.report_violation(format!("unclean recovery: {error:#}"));
+        }
+        Ok(())
+    }
+
+    /// Ends all faults. A graceful restart cannot be undone, so its broker first gets to stop, and then starts at once.
+    fn heal(&mut self) -> Result<()> {
+        self.nemesis.heal(&mut self.world);
+        let machines = self.world.machines.clone();
+        let is_any_stopping = || machines.iter().any(|machine| machine.is_stopping());
+        if is_any_stopping() {
+            self.run_until(MAX_WAIT_FOR_STOP, || !is_any_stopping())?;
+            // Checks how the broker has exited.
+            self.nemesis.poll_active_faults(&mut self.world);
+            self.nemesis.heal(&mut self.world);
         }
         Ok(())
     }
