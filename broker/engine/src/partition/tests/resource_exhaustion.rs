@@ -44,7 +44,8 @@ async fn full_follower_keeps_reserve_and_catches_up_when_space_is_freed() {
     let disk = disks[small].clone();
     let free = || disk.space(Path::new("/")).unwrap().free;
     disk.set_capacity(disk.bytes_used() + RESERVE + 8 * MIB);
-    for n in 0..100 {
+    // These exceed the free space even if the WAL releases its copies at once.
+    for n in 0..200 {
         produce(&leader_replica, large_batch(n), Acks::All).await.unwrap();
         assert!(free() >= MIB, "after {n} batches");
     }
@@ -58,7 +59,7 @@ async fn full_follower_keeps_reserve_and_catches_up_when_space_is_freed() {
     let restarted = start(&specs[small]).await;
     restarted.wait_joined().await;
     wait_until("the replica is open", || restarted.replica().is_some()).await;
-    produce(&leader_replica, large_batch(100), Acks::All).await.unwrap();
+    produce(&leader_replica, large_batch(200), Acks::All).await.unwrap();
     assert!(restarted.fatal.reason().is_none() && free() >= MIB);
     assert!(restarted.replica().unwrap().last_stable_offset() < leader_replica.last_stable_offset());
     disk.set_capacity(1 << 30);
