@@ -14,9 +14,27 @@ drop_checks_without_fixtures() {
 define compatibility quick "The released versions' data, commands, JSON and metrics, from fixtures [PART...]"
 check_compatibility() {
   require_fixtures
+  require_namespaces
   use_binaries
-  if [ $# = 0 ]; then set -- data cli grpc http kafka metrics js go python; fi
-  { "$fixtures/check" --bin "$bin" "$@" 2>&1 || [ $? = 1 ]; } | fail_unless_compatible |
+  if [ $# != 0 ]; then
+    compare_with_fixtures "$@"
+    return
+  fi
+  # The clusters with old data mostly wait, so two halves of the sets run side by side.
+  local halves=$target/compatibility file count=0 first_half status=0
+  rm -rf "$halves"
+  mkdir -p "$halves"/{0,1}
+  for file in "$fixtures"/*/commands.txt; do ln -rs "${file%/*}" "$halves/$((count++ % 2))"; done
+  compare_with_fixtures --sets "$halves/0" data &
+  first_half=$!
+  compare_with_fixtures --sets "$halves/1" data || status=1
+  compare_with_fixtures cli grpc http kafka metrics js go python || status=1
+  wait "$first_half" && return $status
+}
+
+# Each call has its own network namespace, because two calls could choose the same free port.
+compare_with_fixtures() {
+  { isolated "$fixtures/check" --bin "$bin" "$@" 2>&1 || [ $? = 1 ]; } | fail_unless_compatible |
     sed -uE 's/^(go|python) .*skipped.*/skipped: &/'
 }
 
@@ -31,24 +49,24 @@ fail_unless_compatible() {
     END { exit failed || !parts }'
 }
 
-# The programs are built as a user would build them, which takes minutes. The machine's cache therefore keeps the checksum
-# of the SDK sources that last passed.
+# The programs are built as a user would build them, which takes minutes. The machine's cache therefore keeps the checksums
+# of the SDK sources that have passed.
 define sdk-compatibility quick,full 'Programs for the released Rust SDKs, if `client` or `wire` has changed'
 check_sdk_compatibility() {
-  local checksum passed=${XDG_CACHE_HOME:-$HOME/.cache}/altair-ci/sdk-checksum
+  local checksum passed=${XDG_CACHE_HOME:-$HOME/.cache}/altair-ci/compatible-sdks
   require_fixtures
   checksum=$({
     find {client,wire}/{src,Cargo.toml} wire/{build.rs,proto,exhaustive-messages.txt} clients/compat/*/{src,Cargo.toml} -type f | LC_ALL=C sort | xargs cat
     find "$fixtures"/*/ -maxdepth 1 -name '*.rs' | LC_ALL=C sort | xargs cat
     sed -n '/^\[workspace.package\]/,/^\[workspace.lints/p' Cargo.toml
   } | sha256sum | cut -d ' ' -f 1)
-  if ! is_full && [ "$checksum" = "$(cat "$passed" 2>/dev/null)" ]; then
+  if ! is_full && [ -e "$passed/$checksum" ]; then
     echo "The SDK has not changed since this check passed."
     return
   fi
   use_test_build
   "$fixtures/check" --bin "$bin" --from-scratch sdk
-  install -D -m 644 <(echo "$checksum") "$passed"
+  install -D -m 644 /dev/null "$passed/$checksum"
 }
 
 define interfaces quick 'gRPC, REST and the Go and Python SDKs are compatible with the released commits'
