@@ -21,13 +21,12 @@ use tokio::time::timeout;
 use wire::ids::{PartitionIndex, TopicPartition};
 
 use crate::grpc::{batch, produce};
-use crate::log_gaps::context;
 use crate::security::{PASSWORD, broker_context, secure_config, wait_for_admin};
 use crate::support::cli::{run, run_at, run_ok_with_stderr};
 use crate::support::health::{wait_for, wait_for_condition, wait_until_healthy};
 use crate::support::kafka::RawKafkaClient;
 use crate::support::rest::{call, get, http, send};
-use crate::support::{self, TEST_TIMEOUT, TestBroker, poll_until};
+use crate::support::{self, TEST_TIMEOUT, TestBroker, context, poll_until};
 
 /// The network of one broker, which rejects the connections that it opens to the blocked addresses.
 #[derive(Default)]

@@ -22,12 +22,12 @@ use wire::record::{Compression, RecordBatchBuilder};
 use wire::topic_name::AUDIT;
 
 use crate::kafka::share_consumer::ShareConsumer;
-use crate::log_gaps::{context, list_offset, rest_values, write_transaction};
 use crate::security::{self, allow_acl, broker_context, cert_principal, context_for};
 use crate::support::cli::run;
 use crate::support::kafka::RawKafkaClient;
 use crate::support::rest::{get, http, send};
-use crate::support::{self, TestBroker, poll_until};
+use crate::support::single_topic::{list_offset, rest_values, write_transaction};
+use crate::support::{self, TestBroker, context, poll_until};
 
 const UNAVAILABLE: ErrorCode = ErrorCode::RemoteStorageUnavailable;
 const KAFKA_STORAGE_ERROR: i16 = 56;

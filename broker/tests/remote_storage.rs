@@ -17,8 +17,8 @@ use engine::runtime::{Clock, TcpNet};
 use object_storage::{MemoryStore, ObjectStore as _};
 use serde_json::{Value, json};
 
-use crate::log_gaps::{alter_configs, list_offset, rest_values};
 use crate::support::rest::{call, get, http, send};
+use crate::support::single_topic::{alter_configs, list_offset, rest_values};
 use crate::support::{self, TestBroker, poll_until};
 
 const INVALID_CONFIG: i16 = 40;

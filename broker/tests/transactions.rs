@@ -7,8 +7,8 @@ use std::time::Duration;
 use api::{
     Acks, Api, CommitOffsetsRequest, FetchOffsetsRequest, FetchRequest, InitTransactionalProducerRequest,
     Isolation, PartitionCommit, PartitionFetchRequest, ProduceItem, ProducePayload, ProduceRequest,
-    ProducerIdentity, PutQueueRequest, QueueSettingsUpdate, ReceiveRequest, RequestContext,
-    RequestedSettlement, SettleRequest, Settlement, TransactionOutcome, TransactionState, UnencodedRecord,
+    ProducerIdentity, PutQueueRequest, QueueSettingsUpdate, ReceiveRequest, RequestedSettlement,
+    SettleRequest, Settlement, TransactionOutcome, TransactionState, UnencodedRecord,
 };
 use disk::faulty::FaultyDisk;
 use tokio::time::Instant;
@@ -17,11 +17,7 @@ use wire::error_code::ErrorCode;
 use wire::ids::{Offset, PartitionIndex, TopicPartition};
 use wire::record::{Compression, RecordBatchBuilder, decode_records, set_transaction};
 
-use crate::support::{TEST_TIMEOUT, TestBroker, config, start, start_on};
-
-fn context() -> RequestContext {
-    RequestContext::anonymous("test", Instant::now() + TEST_TIMEOUT)
-}
+use crate::support::{TEST_TIMEOUT, TestBroker, config, context, start, start_on};
 
 fn first_partition(topic: &str) -> TopicPartition {
     TopicPartition { topic: topic.to_owned(), partition: PartitionIndex(0) }

@@ -8,8 +8,7 @@ use futures::future::join_all;
 use serde_json::json;
 
 use super::mirror_cluster::{TestCluster, context};
-use super::scripted_log::poll_until;
-use crate::support::{config, rest, start_with_clock};
+use crate::support::{config, poll_until, rest, start_with_clock};
 
 const HOUR_MS: i64 = 3_600_000;
 

@@ -8,8 +8,9 @@ use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, Buf
 use tokio::net::{TcpListener, TcpStream};
 
 use super::read_checks::consume;
-use super::scripted_log::{ExpectedLogRecord, ScriptedPartition, poll_until};
+use super::scripted_log::{ExpectedLogRecord, ScriptedPartition};
 use crate::kafka::share_consumer::{ACCEPT, ShareConsumer};
+use crate::support::poll_until;
 
 /// Checks a reader that runs in the background. `received` returns all records received so far, in any order.
 async fn check_delivery(

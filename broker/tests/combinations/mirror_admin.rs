@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use wire::pb;
 
 use super::mirror_cluster::{MIRROR, TestCluster};
-use super::scripted_log::poll_until;
+use crate::support::poll_until;
 use crate::support::rest;
 
 async fn get(cluster: &TestCluster, path: &str) -> Value {

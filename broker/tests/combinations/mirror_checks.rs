@@ -15,8 +15,8 @@ use serde_json::{Value, json};
 use wire::ids::{GroupId, Offset, PartitionIndex, TopicPartition};
 
 use super::mirror_cluster::{MIRROR, TestCluster, context, mirror_request};
-use super::scripted_log::{ExpectedLogRecord, ScriptedPartition, poll_until};
-use crate::support::{self, rest};
+use super::scripted_log::{ExpectedLogRecord, ScriptedPartition};
+use crate::support::{self, poll_until, rest};
 
 /// The copy has the visible records at their offsets. A switchover aborts an open transaction, which reveals
 /// the committed records behind it.

@@ -13,9 +13,8 @@ use wire::ids::{Offset, PartitionIndex};
 use wire::limits::INFLATED_BYTES_MAX;
 use wire::record::{BatchHeader, OwnedRecord, decode_records};
 
-use super::scripted_log::poll_until;
 use crate::support::rest::{self, http};
-use crate::support::{TEST_TIMEOUT, TestBroker};
+use crate::support::{TEST_TIMEOUT, TestBroker, poll_until};
 
 /// The name of every mirror in these tests.
 pub const MIRROR: &str = "m";

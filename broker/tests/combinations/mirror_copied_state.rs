@@ -10,10 +10,9 @@ use wire::record::{BATCH_HEADER_LEN, Compression, seal, stamp};
 
 use super::mirror_checks::{commit, committed_offset, receive, register_schema, two_clusters};
 use super::mirror_cluster::{TestCluster, context, mirror_request};
-use super::scripted_log::poll_until;
 use crate::rest::{next_frame, open_socket};
 use crate::support::transaction::open_offset_transaction;
-use crate::support::{kafka, rest};
+use crate::support::{kafka, poll_until, rest};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn topic_stops_if_kafka_compacted_it_during_a_pause() {

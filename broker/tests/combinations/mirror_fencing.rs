@@ -13,7 +13,7 @@ use wire::pb;
 
 use super::mirror_checks::{commit, committed_offset, two_clusters};
 use super::mirror_cluster::{MIRROR, TestCluster, context, mirror_request};
-use super::scripted_log::poll_until;
+use crate::support::poll_until;
 
 /// Starts two clusters, and mirrors the queue `work` with five records, of which the second is acknowledged.
 async fn mirrored_queue() -> (TestCluster, TestCluster, MirrorFence) {

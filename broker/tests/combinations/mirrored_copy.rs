@@ -1,8 +1,9 @@
 //! The column of the test matrix that runs other columns on a mirror's copy of the log.
 
 use super::mirror_cluster::{TestCluster, mirror_request};
-use super::scripted_log::{ScriptedPartition, poll_until};
+use super::scripted_log::ScriptedPartition;
 use super::{delivery_checks, read_checks, tiered_log};
+use crate::support::poll_until;
 
 /// Every protocol reads the standby copy like the source. After a switchover, the copy serves share consumers
 /// and key lookups. The copy of a tiered topic is read from the target's own remote storage.

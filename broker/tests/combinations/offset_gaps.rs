@@ -5,11 +5,11 @@ use serde_json::{Value, json};
 
 use super::mirror_checks::receive;
 use super::mirror_cluster::TestCluster;
-use crate::log_gaps::rest_values;
 use crate::support::cli::{run_json, run_ok};
 use crate::support::kafka::{RawKafkaClient, encode_string};
 use crate::support::poll_until;
 use crate::support::rest::{get, http};
+use crate::support::single_topic::rest_values;
 
 const OFFSET_FETCH: i16 = 9;
 

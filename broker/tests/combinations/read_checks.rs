@@ -8,8 +8,9 @@ use wire::pb;
 use wire::pb::partition_offset_query::At;
 use wire::record::{decode_records, split_batches};
 
-use super::scripted_log::{ExpectedLogRecord, ScriptedPartition, poll_until};
+use super::scripted_log::{ExpectedLogRecord, ScriptedPartition};
 use crate::support::kafka::{FETCH, RawKafkaClient, encode_string};
+use crate::support::poll_until;
 use crate::support::rest::{self, http};
 
 fn decode(batch: &bytes::Bytes) -> impl Iterator<Item = ExpectedLogRecord> + use<> {

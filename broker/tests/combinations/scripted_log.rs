@@ -4,17 +4,15 @@ use std::collections::BTreeMap;
 
 use api::{
     Acks, InitTransactionalProducerRequest, ProduceItem, ProducePayload, ProduceRequest, ProducerIdentity,
-    RequestContext, TransactionOutcome,
+    TransactionOutcome,
 };
 use serde_json::{Value, json};
-use tokio::time::Instant;
 use wire::ids::{Offset, PartitionIndex, TopicPartition};
 use wire::pb;
 use wire::record::{Compression, RecordBatchBuilder, set_transaction};
 
-pub use crate::support::poll_until;
 use crate::support::rest::{self, http};
-use crate::support::{TEST_TIMEOUT, TestBroker};
+use crate::support::{TestBroker, context, poll_until};
 
 /// Timestamp of offset 0. It is earlier than the wall-clock timestamps of transaction markers.
 const FIRST_TIMESTAMP_MS: i64 = 1_700_000_000_000;
@@ -83,10 +81,6 @@ pub struct ScriptedPartition<'a> {
     /// The timestamps that librdkafka chose, by offset.
     producer_timestamps: BTreeMap<u64, i64>,
     pub partition_count: u32,
-}
-
-pub fn context() -> RequestContext {
-    RequestContext::anonymous("test", Instant::now() + TEST_TIMEOUT)
 }
 
 impl<'a> ScriptedPartition<'a> {

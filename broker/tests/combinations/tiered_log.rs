@@ -3,8 +3,8 @@
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use super::scripted_log::{ScriptedPartition, poll_until};
-use crate::support::{self, TestBroker, rest};
+use super::scripted_log::ScriptedPartition;
+use crate::support::{self, TestBroker, poll_until, rest};
 
 /// Starts a broker. With `has_remote_storage`, also returns the directory that holds its objects.
 pub async fn start_broker(has_remote_storage: bool) -> (TestBroker, Option<TempDir>) {

@@ -7,11 +7,11 @@ use wire::ids::{Offset, PartitionIndex, TopicPartition};
 use wire::record::{BATCH_HEADER_LEN, Compression, decode_records, seal};
 
 use super::fetch_sessions::SessionConsumer;
-use crate::log_gaps::{context, rest_values};
 use crate::support::cli::run_ok_with_stderr;
 use crate::support::kafka::{PRODUCE, RawKafkaClient, batch, produce_body, request};
 use crate::support::rest::cluster;
-use crate::support::{TEST_TIMEOUT, config, poll_until, start, start_with};
+use crate::support::single_topic::rest_values;
+use crate::support::{TEST_TIMEOUT, config, context, poll_until, start, start_with};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn batch_with_the_window_of_zstd_level_22_is_stored_in_a_readable_form() {

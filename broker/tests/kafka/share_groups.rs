@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use api::{RequestContext, ShareHeartbeatRequest, TransactionOutcome};
+use api::{ShareHeartbeatRequest, TransactionOutcome};
 use bytes::Buf as _;
 use engine::metadata::group_config::{SHARE_DELIVERY_LIMIT, SHARE_MAX_RECORD_LOCKS};
 use serde_json::{Value, json};
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 use wire::error_code::ErrorCode;
 use wire::ids::{Offset, PartitionIndex, TopicPartition};
 
@@ -15,7 +15,7 @@ use super::share_consumer::{
 };
 use crate::support::rest::{get, http, send};
 use crate::support::transaction::open_keyed_transaction;
-use crate::support::{TEST_TIMEOUT, TestBroker, config, poll_until, start, start_on};
+use crate::support::{TEST_TIMEOUT, TestBroker, config, context, poll_until, start, start_on};
 
 const INVALID_REQUEST: i16 = 42;
 const NON_EMPTY_GROUP: i16 = 68;
@@ -24,10 +24,6 @@ const INVALID_RECORD_STATE: i16 = 121;
 const SHARE_SESSION_NOT_FOUND: i16 = 122;
 const INVALID_SHARE_SESSION_EPOCH: i16 = 123;
 const SHARE_SESSION_LIMIT_REACHED: i16 = 133;
-
-fn context() -> RequestContext {
-    RequestContext::anonymous("test", Instant::now() + TEST_TIMEOUT)
-}
 
 async fn start_with_topic() -> TestBroker {
     let broker = start().await;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use api::TransactionOutcome::{Abort, Commit};
 use api::{
     Acks, FetchOffsetsRequest, InitTransactionalProducerRequest, KafkaCommitRequest, PartitionCommit,
-    ProduceItem, ProducePayload, ProduceRequest, ProducerIdentity, RequestContext, TransactionOutcome,
+    ProduceItem, ProducePayload, ProduceRequest, ProducerIdentity, TransactionOutcome,
 };
 use serde_json::Value;
 use tokio::sync::watch;
@@ -18,7 +18,7 @@ use wire::place::time_text;
 use wire::record::{Compression, RecordBatchBuilder, set_transaction};
 
 use crate::support::cli::{run, run_ok};
-use crate::support::{TEST_TIMEOUT, TestBroker, config, start, start_on};
+use crate::support::{TEST_TIMEOUT, TestBroker, config, context, start, start_on};
 
 /// Returns the offsets and values of a single-partition topic.
 async fn records(broker: &TestBroker, topic: &str) -> Vec<(u64, String)> {
@@ -29,10 +29,6 @@ async fn records(broker: &TestBroker, topic: &str) -> Vec<(u64, String)> {
             (record["offset"].as_u64().unwrap(), record["value"].as_str().unwrap_or_default().to_owned())
         })
         .collect()
-}
-
-fn context() -> RequestContext {
-    RequestContext::anonymous("test", Instant::now() + TEST_TIMEOUT)
 }
 
 fn partition(topic: &str) -> TopicPartition {

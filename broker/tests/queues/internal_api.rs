@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
-use crate::support::{TEST_TIMEOUT, TestBroker, config, start_with_clock};
+use crate::support::{TEST_TIMEOUT, TestBroker, config, context, start_with_clock};
 use api::{
     Acks, Api, DeadLetterQuery, DeleteTopicRequest, LeasedRecord, ListScheduledRecordsQuery, ProduceItem,
     ProducePayload, ProduceRequest, PutQueueRequest, QueueSettingsUpdate, ReceiveRequest,
@@ -18,10 +18,6 @@ use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{Offset, PartitionIndex, TopicPartition};
-
-fn context() -> RequestContext {
-    RequestContext::anonymous("test", Instant::now() + TEST_TIMEOUT)
-}
 
 fn record(key: &str, value: &str) -> UnencodedRecord {
     UnencodedRecord {

@@ -17,14 +17,10 @@ use wire::ids::{Offset, PartitionIndex};
 use wire::record::{BatchHeader, OwnedRecord, decode_records};
 
 use crate::support::cli::{run, run_ok};
-use crate::support::{TEST_TIMEOUT, TestBroker, config, poll_until, start, start_on};
+use crate::support::{TEST_TIMEOUT, TestBroker, config, context, poll_until, start, start_on};
 
 /// Partition count of both the source and the target topic.
 const PARTITIONS: u32 = 3;
-
-fn context() -> RequestContext {
-    RequestContext::anonymous("test", Instant::now() + TEST_TIMEOUT)
-}
 
 /// Returns a topic's records as JSON, without partition and offset, sorted by their JSON text.
 async fn records(broker: &TestBroker, topic: &str) -> Vec<Value> {

@@ -6,8 +6,8 @@ use api::TransactionOutcome;
 use disk::{Disk as _, OpenOptions};
 
 use super::*;
-use crate::log_gaps::write_transaction;
 use crate::support::cli::run;
+use crate::support::single_topic::write_transaction;
 
 const URL: &str = "s3://a";
 const SEGMENTS: &str = "/api/v1/quarantined-segments";

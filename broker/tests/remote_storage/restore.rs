@@ -9,8 +9,8 @@ use remote_log::{RemotePartitionDescription, decode_description};
 use tempfile::NamedTempFile;
 
 use super::*;
-use crate::log_gaps::{delete_records, write_transaction};
 use crate::support::cli::run;
+use crate::support::single_topic::{delete_records, write_transaction};
 
 const URL: &str = "s3://a";
 

@@ -6,9 +6,9 @@ use api::TransactionOutcome;
 use disk::Disk as _;
 
 use super::*;
-use crate::log_gaps::write_transaction;
 use crate::support::cli::run;
 use crate::support::health::{wait_for, wait_for_condition, wait_until_healthy};
+use crate::support::single_topic::write_transaction;
 
 async fn scrub(broker: &TestBroker, flags: &str, exit_code: i32) -> Value {
     let output = run(broker, format!("cluster scrub -o json {flags}").trim(), "").await;

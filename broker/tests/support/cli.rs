@@ -16,7 +16,7 @@ pub async fn run(broker: &TestBroker, args: &str, input: &str) -> Output {
 pub async fn run_at(grpc: impl ToString, args: &str, input: &str) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_altair"));
     command.args(["cli", "--addr", &grpc.to_string()]).args(args.split(' '));
-    command.env_remove("ALTAIR_OUTPUT").env("TOKEN", "planted");
+    command.env_remove("ALTAIR_OUTPUT");
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let input = input.to_owned();
     let task = tokio::task::spawn_blocking(move || {

@@ -6,13 +6,14 @@ pub mod health;
 pub mod kafka;
 pub mod process;
 pub mod rest;
+pub mod single_topic;
 pub mod transaction;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::UnboundFrontend;
+use api::{RequestContext, UnboundFrontend};
 use broker::config::{BrokerConfig, StorageMode};
 use broker::frontends::frontends;
 use broker::node::{BrokerStartError, Node};
@@ -27,6 +28,11 @@ use wire::pb::broker_client::BrokerClient;
 
 /// Timeout for any single wait in these tests. A healthy machine never reaches it.
 pub const TEST_TIMEOUT: Duration = Duration::from_secs(40);
+
+/// Returns the context of an anonymous request to the broker's internal API.
+pub fn context() -> RequestContext {
+    RequestContext::anonymous("test", Instant::now() + TEST_TIMEOUT)
+}
 
 /// An in-process broker and its disk.
 pub struct TestBroker {

@@ -13,8 +13,7 @@ use wire::ids::TopicId;
 
 use super::observation::ClusterObservation;
 use crate::combinations::mirror_cluster::{MIRROR, TestCluster};
-use crate::combinations::scripted_log::poll_until;
-use crate::support::{self, rest};
+use crate::support::{self, poll_until, rest};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OperatorStep {
