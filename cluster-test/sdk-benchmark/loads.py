@@ -7,7 +7,7 @@ from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
 # The operations that only one driver has. A webhook needs no SDK.
-ONLY_DRIVERS = {"webhook": "go", "finish-mixed": "python"}
+SOLE_DRIVER_BY_OPERATION = {"webhook": "go", "finish-mixed": "python"}
 
 
 @dataclass(frozen=True)
@@ -36,7 +36,7 @@ class Language:
         """Return whether the driver has a load."""
         if self.name == "asyncio":
             return load.operation.startswith("add")
-        return ONLY_DRIVERS.get(load.operation, self.name) == self.name
+        return SOLE_DRIVER_BY_OPERATION.get(load.operation, self.name) == self.name
 
 
 LOADS = [

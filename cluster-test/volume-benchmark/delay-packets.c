@@ -1,4 +1,4 @@
-// Holds each packet of netfilter queue 0 for half a millisecond, like src/bin/perf/requests/injected_latency.rs.
+// Holds each packet of netfilter queue 0 for half a millisecond.
 // It prints a line when it is ready. Unlike netem, this works on kernels without optional queueing disciplines.
 #define _GNU_SOURCE
 #include <arpa/inet.h>

@@ -140,7 +140,7 @@ impl RequestSuite {
             Benchmark::new(name, description, clusters.iter().map(system).collect(), rows)
         };
         [
-            // The disk limits these.
+            // `bulk` has no target, because the disk limits both systems.
             bulk("bulk", "bulk writes with franz-go, 12 partitions, 1 KiB records", 1024, None),
             bulk(
                 "bulk-small",

@@ -14,14 +14,14 @@ use crate::kafka_comparison::oracle::oracle_command;
 
 const TOPIC: &str = "perf-test";
 /// The tool writes a number of records instead of running for a time. This gives a million in 20 seconds.
-const RECORDS_PER_SECOND: u64 = 50_000;
+const RECORDS_PER_REQUESTED_SECOND: u64 = 50_000;
 /// The heap size is that of `kafka-producer-perf-test.sh`. The language determines the format of the numbers.
 const JAVA_OPTIONS: &str = "-Xmx512M -Duser.language=en";
 
 pub(super) fn measure(cluster: &BenchmarkCluster, duration: Duration) -> Result<Measurements> {
     // Creates the topic.
     run_load(cluster, &format!("-topic {TOPIC} -rate 100 -warmup 0s"), Duration::from_secs(1))?;
-    let (records, work_dir) = (RECORDS_PER_SECOND * duration.as_secs(), tempfile::tempdir()?);
+    let (records, work_dir) = (RECORDS_PER_REQUESTED_SECOND * duration.as_secs(), tempfile::tempdir()?);
     let arguments = format!(
         "run org.apache.kafka.tools.ProducerPerformance --bootstrap-server {} --topic {TOPIC} \
          --num-records {records} --record-size 1024 --throughput -1",

@@ -117,7 +117,7 @@ impl RequestSuite {
                 Row::new("cpu", "µs", "… brokers' CPU time per transaction"),
             ),
         ];
-        // Benchmarks that share the clusters are adjacent, so that these do not run during the others.
+        // The benchmarks that share clusters are adjacent, so that those clusters stop before the others start.
         let perf_test = oracle::is_available().then_some(perf_test);
         benchmarks
             .into_iter()
