@@ -28,6 +28,8 @@ type event struct {
 	Message *messageDocument
 	// Ack is the token that commits Message.
 	Ack string
+	// Epoch is that of the assignment under which a group member got Message. An older broker sends none.
+	Epoch uint64
 	// ID is the position to resume from without a group. Not every event has one.
 	ID       string
 	CaughtUp bool `json:"caught_up"`
@@ -35,10 +37,12 @@ type event struct {
 	Error    *Error
 }
 
-// pendingCommit is the newest acknowledged message of a partition.
+// pendingCommit is the frame that acknowledges the newest handled message of a partition.
 type pendingCommit struct {
 	offset int64
-	token  string
+	Token  string `json:"ack"`
+	// Epoch lets the broker ignore the commit if the group's offsets have been reset since the delivery.
+	Epoch uint64 `json:"epoch,omitzero"`
 }
 
 // socket is one WebSocket connection of a subscription. Its goroutines read events, send acknowledgements and
@@ -131,12 +135,13 @@ func (s *socket) drainErrors() (event, error) {
 }
 
 // acknowledge schedules the commit of a message and of all earlier ones in its partition.
-func (s *socket) acknowledge(message Message, token string) {
+func (s *socket) acknowledge(message Message, commit pendingCommit) {
 	s.acksMutex.Lock()
 	defer s.acksMutex.Unlock()
 	partition := topicPartition{message.Topic, message.Partition}
-	if message.Offset >= s.acks[partition].offset {
-		s.acks[partition] = pendingCommit{message.Offset, token}
+	pending := s.acks[partition]
+	if commit.Epoch > pending.Epoch || commit.Epoch == pending.Epoch && commit.offset >= pending.offset {
+		s.acks[partition] = commit
 	}
 }
 
@@ -197,7 +202,7 @@ func (s *socket) sendAcks(commitInterval time.Duration) {
 		s.acks = map[topicPartition]pendingCommit{}
 		s.acksMutex.Unlock()
 		for _, commit := range acks {
-			if !s.sendAck(commit.token) {
+			if !s.sendAck(commit) {
 				return
 			}
 		}
@@ -205,10 +210,10 @@ func (s *socket) sendAcks(commitInterval time.Duration) {
 }
 
 // sendAck reports whether the connection is still open. A failed write closes it, which the reader reports.
-func (s *socket) sendAck(token string) bool {
+func (s *socket) sendAck(commit pendingCommit) bool {
 	ctx, cancel := context.WithTimeout(context.Background(), s.timeout)
 	defer cancel()
-	frame, _ := json.Marshal(map[string]string{"ack": token})
+	frame, _ := json.Marshal(commit)
 	return s.conn.Write(ctx, websocket.MessageText, frame) == nil
 }
 

@@ -127,7 +127,7 @@ func (s *subscription) consume(ctx context.Context, socket *socket) (handlerErr,
 		}
 		switch {
 		case event.Message != nil:
-			if err := s.deliver(socket, event.Message.toMessage(), event.Ack); err != nil {
+			if err := s.deliver(socket, event); err != nil {
 				return err, nil
 			}
 		case event.CaughtUp && s.OnCaughtUp != nil:
@@ -145,14 +145,16 @@ func (s *subscription) consume(ctx context.Context, socket *socket) (handlerErr,
 	}
 }
 
-func (s *subscription) deliver(socket *socket, message Message, ackToken string) error {
+func (s *subscription) deliver(socket *socket, delivery event) error {
+	message := delivery.Message.toMessage()
+	commit := pendingCommit{message.Offset, delivery.Ack, delivery.Epoch}
 	if s.ManualCommit {
-		message.Committer = commitFunc(func() { socket.acknowledge(message, ackToken) })
+		message.Committer = commitFunc(func() { socket.acknowledge(message, commit) })
 	}
 	s.client.counters.messagesConsumed.Add(1)
 	err := s.handle(message)
 	if err == nil && s.Group != "" && !s.ManualCommit {
-		socket.acknowledge(message, ackToken)
+		socket.acknowledge(message, commit)
 	}
 	return err
 }

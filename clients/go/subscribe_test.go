@@ -90,6 +90,33 @@ func TestSubscribe(t *testing.T) {
 		wantEqual(t, take(t, client, options, 1)[0].Offset, 5)
 	})
 
+	t.Run("an earlier delivery does not undo an offset reset", func(t *testing.T) {
+		// Deliveries 0 to 9 precede the reset, and delivery 10 is the first record again.
+		for name, test := range map[string]struct {
+			commits    []int
+			nextOffset int64
+		}{"only-earlier": {[]int{9}, 0}, "both": {[]int{9, 10, 8}, 1}} {
+			createTopic(t, client, name, 1)
+			produceNumbers(t, client, name, 0, 10)
+			options := altair.Options{Topics: []string{name}, Group: name, ManualCommit: true, CommitInterval: time.Hour}
+			var messages []altair.Message
+			wantError(t, client.Subscribe(ctx, options, func(m altair.Message) error {
+				switch messages = append(messages, m); len(messages) {
+				case 10:
+					return client.Request(ctx, "POST", "/groups/"+name+"/offsets/reset", fields{"topic": name, "to": "earliest"}, nil)
+				case 11:
+					for _, index := range test.commits {
+						messages[index].Commit()
+					}
+					return errEnough
+				}
+				return nil
+			}), errEnough)
+			produceNumbers(t, client, name, 10, 11)
+			wantEqual(t, take(t, client, options, 1)[0].Offset, test.nextOffset)
+		}
+	})
+
 	t.Run("OnCaughtUp follows the existing messages", func(t *testing.T) {
 		createTopic(t, client, "existing", 2)
 		produceNumbers(t, client, "existing", 0, 10)

@@ -70,8 +70,10 @@ export class Subscription {
   #buffer = [];
   /** Wakes the iterator if it is waiting for a message. */
   #wake = () => {};
-  /** For each partition, the position of the latest handled message to commit. @type {Map<string, string>} */
+  /** For each partition, the latest handled message to commit. @type {Map<string, Message>} */
   #pendingCommits = new Map();
+  /** The assignment epoch of each message that the current connection has delivered. @type {WeakMap<Message, number>} */
+  #epochs = new WeakMap();
   /** @type {ReturnType<typeof setTimeout> | undefined} */
   #commitTimer;
   /** @type {import("./socket.js").Socket | undefined} */
@@ -146,9 +148,9 @@ export class Subscription {
    * `autoCommit: false`.
    * @param {Message} message
    */
-  commit({ topic, partition, offset }) {
+  commit(message) {
     if (!this.#group) throw new TypeError("commit() requires a consumer group; subscribe with the group option");
-    this.#pendingCommits.set(`${topic}/${partition}`, `${topic}/${partition}@${offset}`);
+    this.#pendingCommits.set(`${message.topic}/${message.partition}`, message);
     if (!this.#options.autoCommit) this.#flushCommits();
     else this.#commitTimer ??= setTimeout(() => this.#flushCommits(), this.#options.autoCommitInterval);
   }
@@ -233,7 +235,9 @@ export class Subscription {
     this.#commitTimer = undefined;
     // While disconnected, keep the commits and send them on the next connection.
     if (!this.#isOpen) return;
-    for (const ack of this.#pendingCommits.values()) this.#socket?.send(JSON.stringify({ ack }));
+    // With the epoch, the broker ignores a commit that would undo a reset of the group's offsets.
+    for (const [partition, message] of this.#pendingCommits)
+      this.#socket?.send(JSON.stringify({ ack: `${partition}@${message.offset}`, epoch: this.#epochs.get(message) }));
     this.#pendingCommits.clear();
   }
 
@@ -304,6 +308,7 @@ export class Subscription {
       const onClose = () => {
         this.#isOpen = false;
         this.#socket = undefined;
+        this.#epochs = new WeakMap();
         resolve(hasOpened);
       };
       const onMessage = (/** @type {string} */ text) => this.#handleEvent(JSON.parse(text));
@@ -320,12 +325,14 @@ export class Subscription {
     });
   }
 
-  /** @param {{ message?: import("./message.js").MessageDocument, id?: string, caught_up?: boolean, missed?: Missed, error?: import("./error.js").Problem }} event */
-  #handleEvent({ message, id, caught_up: caughtUp, missed, error }) {
+  /** @param {{ message?: import("./message.js").MessageDocument, epoch?: number, id?: string, caught_up?: boolean, missed?: Missed, error?: import("./error.js").Problem }} event */
+  #handleEvent({ message, epoch, id, caught_up: caughtUp, missed, error }) {
     if (this.#closed) return;
     if (id) this.#lastEventId = id;
     if (message) {
-      this.#buffer.push(new Message(message));
+      const delivered = new Message(message);
+      if (epoch !== undefined) this.#epochs.set(delivered, epoch);
+      this.#buffer.push(delivered);
       if (this.#buffer.length >= MAX_BUFFERED_MESSAGES) this.#socket?.pause?.();
       if (this.#buffer.length >= MAX_BUFFERED_WITHOUT_PAUSE && !this.#socket?.pause) this.#socket?.close();
       this.#wake();

@@ -32,3 +32,24 @@ test("a group with a relative start misses nothing before its first commit", { t
     restarted.close();
   }
 });
+
+test("an earlier delivery does not undo an offset reset", { timeout: 120_000 }, async (context) => {
+  const broker = await startBroker();
+  context.after(() => broker.stop());
+  const altair = new Altair(broker.address);
+  await altair.ensureTopic({ name: "t", partitions: 1 });
+  await altair.produceBatch({ topic: "t", messages: [{ value: 1 }, { value: 2 }] });
+  const subscription = altair.subscribe({ topics: "t", group: "g", autoCommit: false });
+  context.after(() => subscription.close());
+  const messages = subscription[Symbol.asyncIterator]();
+  const next = async () => (await messages.next()).value ?? assert.fail("the subscription has ended");
+  await next();
+  const beforeReset = await next();
+  await altair.request("POST", "/groups/g/offsets/reset", { topic: "t", to: "earliest" });
+  const replayed = await next();
+  subscription.commit(beforeReset);
+  subscription.commit(replayed);
+  let committed = 0;
+  while (committed === 0) committed = (await altair.request("GET", "/groups/g/offsets")).offsets[0].offset;
+  assert.equal(committed, 1);
+});

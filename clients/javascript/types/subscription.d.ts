@@ -116,7 +116,7 @@ export declare class Subscription {
      * `autoCommit: false`.
      * @param {Message} message
      */
-    commit({ topic, partition, offset }: Message): void;
+    commit(message: Message): void;
     /** Commits the handled messages and leaves the group. */
     close(): void;
     /**

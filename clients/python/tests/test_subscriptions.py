@@ -33,6 +33,18 @@ def test_a_group_commits_only_handled_messages(client, url, topic):
     wait_for(lambda: committed(client, topic) == [1201])
 
 
+def test_an_earlier_delivery_does_not_undo_an_offset_reset(client, topic):
+    client.produce_batch(topic, map(Record, range(10)))
+    with client.subscribe(topic, group=topic, auto_commit=False) as subscription:
+        messages = iter(subscription)
+        before_reset = [next(messages) for _ in range(10)]
+        client.request("POST", f"/groups/{topic}/offsets/reset", {"topic": topic, "to": "earliest"})
+        replayed = next(messages)
+        subscription.commit(before_reset[-1])
+        subscription.commit(replayed)
+    assert wait_for(lambda: max(committed(client, topic))) == 1
+
+
 def test_a_subscription_resumes_after_a_disconnect(client, proxy, topic):
     def produce_once():
         client.produce_batch(topic, [Record("other"), Record("dropped", key="k")], idempotency_key="once")

@@ -20,6 +20,11 @@ class Decoded:
 class Message:
     """A record of a topic."""
 
+    _connection_id: int | None = None
+    """The connection of the subscription that delivered the message."""
+    _epoch: int | None = None
+    """The epoch of the assignment under which a group member got the message."""
+
     def __init__(self, document: Json) -> None:
         self._document = document
         self.topic: str = document["topic"]

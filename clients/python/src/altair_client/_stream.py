@@ -65,7 +65,8 @@ class MessageStream:
         self._needs_start_offsets = options.get("start") not in (None, "earliest")
         self._buffer: deque[Message | Callable[[], None]] = deque()
         self._buffered_chars = 0
-        self._commits: dict[tuple[str, int], int] = {}
+        self._commits: dict[tuple[str, int], Message] = {}
+        self._connection_id = 0
         self._last_event_id = ""
         self._changed, self._drained = asyncio.Event(), asyncio.Event()
         self._socket: WebSocket | None = None
@@ -88,12 +89,12 @@ class MessageStream:
 
     def mark_handled(self, message: Message) -> None:
         if self._options.get("group") and self._options.get("auto_commit", True):
-            self._commits[message.topic, message.partition] = message.offset
+            self._commits[message.topic, message.partition] = message
 
     async def commit(self, message: Message) -> None:
         if not self._options.get("group") or self.is_closed:
             raise RuntimeError("commit() requires an open subscription with a consumer group")
-        self._commits[message.topic, message.partition] = message.offset
+        self._commits[message.topic, message.partition] = message
         await self._send_commits()
 
     async def open(self) -> None:
@@ -198,6 +199,7 @@ class MessageStream:
 
     async def _read(self, socket: WebSocket) -> None:
         self._socket, self._policy.has_connected = socket, True
+        self._connection_id += 1
         self._changed.set()
         heartbeats = asyncio.create_task(self._send_heartbeats(socket))
         try:
@@ -225,7 +227,9 @@ class MessageStream:
     def _handle_event(self, event: Json) -> None:
         self._last_event_id = event.get("id") or self._last_event_id
         if "message" in event:
-            self._buffer.append(Message(event["message"]))
+            message = Message(event["message"])
+            message._connection_id, message._epoch = self._connection_id, event.get("epoch")
+            self._buffer.append(message)
         elif "caught_up" in event and "on_caught_up" in self._options:
             self._buffer.append(self._options["on_caught_up"])
         elif gap := event.get("missed"):
@@ -247,8 +251,12 @@ class MessageStream:
     async def _send_commits(self) -> None:
         with suppress(*CONNECTION_ERRORS):
             while self._socket and self._commits:
-                (topic, partition), offset = self._commits.popitem()
-                await self._socket.send_json({"ack": f"{topic}/{partition}@{offset}"})
+                _, message = self._commits.popitem()
+                frame: Json = {"ack": f"{message.topic}/{message.partition}@{message.offset}"}
+                # The broker then ignores a commit that would undo a reset of the group's offsets.
+                if message._epoch is not None and message._connection_id == self._connection_id:
+                    frame["epoch"] = message._epoch
+                await self._socket.send_json(frame)
 
 
 def _build_query(topics: list[str], options: SubscribeOptions) -> list[tuple[str, object]]:

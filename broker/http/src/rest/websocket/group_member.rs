@@ -36,11 +36,19 @@ pub(crate) struct WebSocketGroupMember {
     pub(crate) acks: Arc<UncommittedAckedOffsets>,
 }
 
+/// An acknowledgement for one partition. Of two, the greater one is committed.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct AckedOffset {
+    /// The epoch of the assignment under which the record was delivered, if it is known.
+    pub(crate) assigned_epoch: Option<MemberEpoch>,
+    /// The offset to commit.
+    pub(crate) next: u64,
+}
+
 /// Offsets that the client has acknowledged but that are not committed yet.
 #[derive(Debug)]
 pub(crate) struct UncommittedAckedOffsets {
-    /// The offset to commit for each partition.
-    offsets: Mutex<BTreeMap<TopicPartition, u64>>,
+    offsets: Mutex<BTreeMap<TopicPartition, AckedOffset>>,
     added: Notify,
     commit_errors: mpsc::Sender<ApiError>,
 }
@@ -52,11 +60,11 @@ impl UncommittedAckedOffsets {
         (Arc::new(Self { offsets: Mutex::default(), added: Notify::new(), commit_errors }), error_rx)
     }
 
-    /// Queues `next` to be committed for a partition.
+    /// Queues an offset to be committed for a partition.
     ///
     /// # Errors
     /// `Overloaded` if too many partitions have pending acknowledgements.
-    pub(crate) fn add(&self, tp: TopicPartition, next: u64) -> Result<(), ApiError> {
+    pub(crate) fn add(&self, tp: TopicPartition, acked: AckedOffset) -> Result<(), ApiError> {
         let mut pending = self.pending();
         if pending.len() >= MAX_PENDING_PARTITIONS && !pending.contains_key(&tp) {
             let message = format!(
@@ -66,19 +74,31 @@ impl UncommittedAckedOffsets {
             return Err(ApiError::new(ErrorCode::Overloaded, message));
         }
         let offset = pending.entry(tp).or_default();
-        *offset = next.max(*offset);
+        *offset = acked.max(*offset);
         drop(pending);
         self.added.notify_one();
         Ok(())
     }
 
-    fn pending(&self) -> MutexGuard<'_, BTreeMap<TopicPartition, u64>> {
+    fn pending(&self) -> MutexGuard<'_, BTreeMap<TopicPartition, AckedOffset>> {
         self.offsets.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Removes the offsets that were committed or rejected. Offsets added since then remain.
-    fn remove_committed(&self, committed: &BTreeMap<TopicPartition, u64>) {
-        self.pending().retain(|tp, next| committed.get(tp) != Some(&*next));
+    fn remove_committed(&self, committed: &BTreeMap<TopicPartition, AckedOffset>) {
+        self.pending().retain(|tp, acked| committed.get(tp) != Some(&*acked));
+    }
+
+    /// Drops the acknowledgements of records that were delivered under an earlier assignment. The client handles
+    /// such records until its buffer is empty, and committing them would undo a reset of the offsets.
+    fn drop_earlier_deliveries(&self, current: &[AssignedPartition]) {
+        let mut pending = self.pending();
+        for assigned in current {
+            let delivered_in = pending.get(&assigned.topic_partition).and_then(|acked| acked.assigned_epoch);
+            if delivered_in.is_some_and(|epoch| epoch != assigned.assigned_epoch) {
+                pending.remove(&assigned.topic_partition);
+            }
+        }
     }
 
     /// Drops the acknowledgements of newly assigned partitions, because their offsets may have been reset.
@@ -157,12 +177,13 @@ impl WebSocketGroupMember {
         wait: Duration,
     ) -> ApiError {
         loop {
-            let Some(MemberIdentityAndAssignment { identity, assignment }) = state.borrow().clone() else {
+            let Some(member) = state.borrow().clone() else {
                 return evicted_error();
             };
-            let (group, released) = (self.group.clone(), assignment.revoked);
+            let MemberIdentityAndAssignment { identity, assignment } = &member;
+            let (group, released) = (self.group.clone(), assignment.revoked.clone());
             if !released.is_empty() {
-                self.commit(&identity).await;
+                self.commit(&member).await;
             }
             let subscription = self.subscription.clone();
             let request = HeartbeatRequest { group, member: identity.clone(), released, subscription, wait };
@@ -171,7 +192,7 @@ impl WebSocketGroupMember {
             let response = loop {
                 tokio::select! {
                     response = &mut heartbeat => break response,
-                    () = self.commit_next(&identity) => {}
+                    () = self.commit_next(&member) => {}
                 }
             };
             match response {
@@ -192,7 +213,7 @@ impl WebSocketGroupMember {
                         // A stopping broker responds to heartbeats immediately, so only commit from here on.
                         // Closing the socket ends this loop.
                         loop {
-                            self.commit_next(&identity).await;
+                            self.commit_next(&member).await;
                         }
                     }
                 }
@@ -207,29 +228,30 @@ impl WebSocketGroupMember {
     ///
     /// # Cancel safety
     /// Cancel safe: offsets that may not have been committed are committed by the next call.
-    async fn commit_next(&self, identity: &MemberIdentity) {
+    async fn commit_next(&self, member: &MemberIdentityAndAssignment) {
         while self.acks.pending().is_empty() {
             self.acks.added.notified().await;
         }
-        if !self.commit(identity).await {
+        if !self.commit(member).await {
             tokio::time::sleep(RETRY_BACKOFF).await;
         }
     }
 
     /// Commits the pending acknowledgements. Returns false if the commit should be retried.
-    pub(crate) async fn commit(&self, identity: &MemberIdentity) -> bool {
+    pub(crate) async fn commit(&self, member: &MemberIdentityAndAssignment) -> bool {
+        self.acks.drop_earlier_deliveries(&member.assignment.partitions);
         let pending_offsets = self.acks.pending().clone();
         if pending_offsets.is_empty() {
             return true;
         }
-        let offsets = pending_offsets.iter().map(|(tp, next)| PartitionCommit {
+        let offsets = pending_offsets.iter().map(|(tp, acked)| PartitionCommit {
             topic_partition: tp.clone(),
-            offset: Offset(*next),
+            offset: Offset(acked.next),
             leader_epoch: None,
             metadata: String::new(),
         });
         let (group, offsets) = (self.group.clone(), offsets.collect());
-        let request = CommitOffsetsRequest { group, member: Some(identity.clone()), offsets };
+        let request = CommitOffsetsRequest { group, member: Some(member.identity.clone()), offsets };
         let errors: Vec<ApiError> = match self
             .api
             .groups
@@ -280,44 +302,62 @@ mod tests {
         TopicPartition { topic: "t".into(), partition: PartitionIndex(partition) }
     }
 
+    fn acked(next: u64) -> AckedOffset {
+        AckedOffset { assigned_epoch: None, next }
+    }
+
+    fn assigned(partition: u32, since: u64) -> AssignedPartition {
+        AssignedPartition {
+            topic_partition: tp(partition),
+            assigned_epoch: MemberEpoch(since),
+            committed: None,
+            leader_epoch: None,
+            is_new_partition: false,
+        }
+    }
+
     #[test]
     fn ack_stays_pending_until_committed() {
         let (acks, _error_rx) = UncommittedAckedOffsets::new();
         for (partition, next) in [(0, 5), (1, 3), (0, 4)] {
-            acks.add(tp(partition), next).unwrap();
+            acks.add(tp(partition), acked(next)).unwrap();
         }
         let committed = acks.pending().clone();
-        assert_eq!(committed, BTreeMap::from([(tp(0), 5), (tp(1), 3)]));
-        acks.add(tp(1), 7).unwrap();
+        assert_eq!(committed, BTreeMap::from([(tp(0), acked(5)), (tp(1), acked(3))]));
+        acks.add(tp(1), acked(7)).unwrap();
         acks.remove_committed(&committed);
         assert_eq!(
             *acks.pending(),
-            BTreeMap::from([(tp(1), 7)]),
+            BTreeMap::from([(tp(1), acked(7))]),
             "an ack added during the commit stays pending"
         );
     }
 
     #[test]
     fn stale_acks_are_dropped_for_reassigned_partitions() {
-        let assigned = |partition, since| AssignedPartition {
-            topic_partition: tp(partition),
-            assigned_epoch: MemberEpoch(since),
-            committed: None,
-            leader_epoch: None,
-            is_new_partition: false,
-        };
         let (acks, _error_rx) = UncommittedAckedOffsets::new();
-        (0..3).for_each(|partition| acks.add(tp(partition), 5).unwrap());
+        (0..3).for_each(|partition| acks.add(tp(partition), acked(5)).unwrap());
         let before = [assigned(0, 1), assigned(1, 1), assigned(2, 1)];
         acks.drop_reassigned(&before, &[assigned(0, 1), assigned(1, 2)]);
-        assert_eq!(*acks.pending(), BTreeMap::from([(tp(0), 5), (tp(2), 5)]));
+        assert_eq!(*acks.pending(), BTreeMap::from([(tp(0), acked(5)), (tp(2), acked(5))]));
+    }
+
+    #[test]
+    fn only_deliveries_of_the_current_assignment_are_committed() {
+        let delivered = |epoch, next| AckedOffset { assigned_epoch: Some(MemberEpoch(epoch)), next };
+        let (acks, _error_rx) = UncommittedAckedOffsets::new();
+        for (partition, epoch, next) in [(0, 1, 9), (1, 1, 8), (1, 2, 3), (1, 1, 9)] {
+            acks.add(tp(partition), delivered(epoch, next)).unwrap();
+        }
+        acks.drop_earlier_deliveries(&[assigned(0, 2), assigned(1, 2)]);
+        assert_eq!(*acks.pending(), BTreeMap::from([(tp(1), delivered(2, 3))]));
     }
 
     #[test]
     fn pending_partitions_are_bounded() {
         let (acks, _error_rx) = UncommittedAckedOffsets::new();
-        (0..10_000).for_each(|partition| acks.add(tp(partition), 1).unwrap());
-        assert!(acks.add(tp(10_000), 1).is_err_and(|error| error.retriable()));
-        acks.add(tp(0), 2).unwrap();
+        (0..10_000).for_each(|partition| acks.add(tp(partition), acked(1)).unwrap());
+        assert!(acks.add(tp(10_000), acked(1)).is_err_and(|error| error.retriable()));
+        acks.add(tp(0), acked(2)).unwrap();
     }
 }

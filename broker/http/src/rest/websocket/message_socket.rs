@@ -52,6 +52,10 @@ pub(crate) enum ServerMessage {
         message: Box<RecordDocument>,
         /// The token that acknowledges this record and all earlier records in its partition.
         ack: String,
+        /// In a consumer group, the epoch in which the partition was assigned. Send it back with `ack` on the same
+        /// connection, so that the acknowledgement is ignored if the group's offsets have been reset since.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        epoch: Option<u64>,
         /// The cursor for resuming after this record. When many partitions are read, only some records have
         /// one. It is absent in a consumer group, which stores its own offsets.
         #[serde(skip_serializing_if = "Option::is_none")]
@@ -92,6 +96,8 @@ pub(crate) enum ServerMessage {
 #[serde(deny_unknown_fields)]
 pub(crate) struct ClientMessage {
     pub(crate) ack: Option<String>,
+    /// The `epoch` of the acknowledged delivery.
+    pub(crate) epoch: Option<u64>,
     pub(crate) produce: Option<ProduceRecordBody>,
     #[serde(default)]
     pub(crate) id: Value,

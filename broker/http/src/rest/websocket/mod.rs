@@ -43,7 +43,7 @@ use super::record_json::RecordWithTopicPartition;
 use super::schema_conversion::{DECODE, DECODE_CHUNK_RECORDS, RecordDecoder};
 use crate::problem_json::HttpProblem;
 use crate::response::HttpResponse;
-use group_member::{UncommittedAckedOffsets, WebSocketGroupMember};
+use group_member::{AckedOffset, UncommittedAckedOffsets, WebSocketGroupMember};
 use message_socket::{ClientMessage, ClientMessageId, ServerMessage, ServerWebSocket, parse_ack};
 use producer::WebSocketProducer;
 
@@ -181,10 +181,7 @@ async fn run_socket(
     };
     // Ignore the error, because it can no longer be reported to the client.
     drop(session.skip_filtered());
-    let identity = member_rx
-        .borrow()
-        .as_ref()
-        .map(|member_state: &group_member::MemberIdentityAndAssignment| member_state.identity.clone());
+    let member_state = member_rx.borrow().clone();
     // Finish the writes and commits that the client sent before the socket closed.
     let writing = async {
         while let Some(results) = session.producer.next().await {
@@ -193,8 +190,8 @@ async fn run_socket(
     };
     let leaving = async {
         let Some(membership) = &membership else { return };
-        if let Some(identity) = identity {
-            membership.commit(&identity).await;
+        if let Some(member_state) = &member_state {
+            membership.commit(member_state).await;
         }
         membership.leave().await;
     };
@@ -374,7 +371,8 @@ impl WebSocketSession {
             return Ok(());
         };
         for (tp, next) in self.filtered_offsets.take_committable(self.reader.positions()) {
-            membership.acks.add(tp, next)?;
+            let assigned_epoch = self.owned.get(&tp).copied();
+            membership.acks.add(tp, AckedOffset { assigned_epoch, next })?;
         }
         Ok(())
     }
@@ -442,13 +440,14 @@ impl WebSocketSession {
 
     fn delivery(&mut self, record: &RecordWithTopicPartition) -> ServerMessage {
         let ack = format!("{}/{}@{}", record.topic, record.partition, record.record.offset);
-        let id = if self.membership.is_none() {
+        let (id, epoch) = if self.membership.is_none() {
             self.cursor_tracker.advance_past(record);
-            self.cursor_tracker.emit_if_due(Instant::now())
+            (self.cursor_tracker.emit_if_due(Instant::now()), None)
         } else {
-            None
+            let tp = TopicPartition { topic: record.topic.to_string(), partition: record.partition.into() };
+            (None, self.owned.get(&tp).map(|epoch| epoch.0))
         };
-        ServerMessage::Delivery { message: Box::new(record.into()), ack, id }
+        ServerMessage::Delivery { message: Box::new(record.into()), ack, epoch, id }
     }
 
     /// Handles a WebSocket message from the client. Returns the error message to send back, if any.
@@ -487,8 +486,12 @@ impl WebSocketSession {
                 );
                 return Err(HttpProblem::invalid(message, "send the ack value exactly as delivered"));
             }
-            self.filtered_offsets.record_ack(&tp, offset.saturating_add(1));
-            membership.acks.add(tp, offset.saturating_add(1))?;
+            let (next, current_epoch) = (offset.saturating_add(1), self.owned.get(&tp).copied());
+            let assigned_epoch = request.epoch.map(MemberEpoch).or(current_epoch);
+            if assigned_epoch == current_epoch {
+                self.filtered_offsets.record_ack(&tp, next);
+            }
+            membership.acks.add(tp, AckedOffset { assigned_epoch, next })?;
         }
         if let Some(new_record) = request.produce {
             self.producer.push(new_record, request.id, text.len(), permit)?;
