@@ -60,7 +60,8 @@ export class Altair {
   constructor(addresses, settings = {}) {
     rejectUnknownFields(settings, ["timeout", "token", "tokenSource", "user", "password"], "the client settings");
     this.#brokers = new Brokers(addresses, settings);
-    this.#timeout = settings.timeout ?? 30_000;
+    this.#timeout = Number(settings.timeout ?? 30_000);
+    if (Number.isNaN(this.#timeout)) throw new TypeError("the client's timeout must be a number of milliseconds");
     this.#writer = new OrderedWriter(this.#brokers, this.#timeout);
   }
 

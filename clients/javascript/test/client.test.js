@@ -185,6 +185,7 @@ test("every request has credentials, and errors never contain the password", {
   assert.doesNotMatch(`${error.stack} ${error.cause.stack}`, /pass/);
   for (const invalid of [{ user: "a" }, { token: "a", user: "a", password: "b" }, { token: "a b" }, { tokn: "a" }])
     assert.throws(() => new Altair(address, invalid), TypeError);
+  assert.throws(() => new Altair(address, /** @type {any} */ ({ timeout: "5s" })), /number of milliseconds/);
 });
 
 test("a retry that is due after the deadline does not hide the previous error", { timeout: 60_000 }, async () => {
