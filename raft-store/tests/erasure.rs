@@ -37,15 +37,24 @@ async fn wal_with_purged_entries(disk: &FaultyDisk) -> (Wal, WalThread) {
 
 fn files_with_purged_entries(disk: &FaultyDisk) -> Vec<String> {
     let dir = data_dir_layout::wal_dir(Path::new(ROOT));
-    let has_purged_entry = |file: &disk::DirEntry| {
-        let mut bytes = vec![0; usize::try_from(file.len).unwrap()];
-        disk.open(&dir.join(&file.name), OpenOptions::default())
-            .unwrap()
-            .read_exact_at(&mut bytes, 0)
-            .unwrap();
-        bytes.windows(8).any(|window| window == [PURGED; 8])
+    let scan = || {
+        let mut names = Vec::new();
+        for file in disk.list(&dir)? {
+            let mut bytes = vec![0; usize::try_from(file.len).unwrap()];
+            disk.open(&dir.join(&file.name), OpenOptions::default())?.read_exact_at(&mut bytes, 0)?;
+            if bytes.windows(8).any(|window| window == [PURGED; 8]) {
+                names.push(file.name);
+            }
+        }
+        Ok(names)
     };
-    disk.list(&dir).unwrap().into_iter().filter(has_purged_entry).map(|file| file.name).collect()
+    loop {
+        match scan() {
+            // The WAL has renamed a listed file, whose contents the next scan reads under the new name.
+            Err(disk::DiskError::NotFound { .. }) => {}
+            result => return result.unwrap(),
+        }
+    }
 }
 
 async fn erase(wal: &Wal) -> Result<bool, WalError> {
