@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use cluster_test::harness::{TestCluster, altair_cli, eventually, run};
 use serde_json::Value;
 
@@ -23,17 +23,29 @@ fn number_at(result: &Value, pointer: &str) -> f64 {
     result.pointer(pointer).and_then(Value::as_f64).unwrap_or(f64::NAN)
 }
 
+/// Runs a benchmark at 200 records per second, for at least twice its longest latency. A shorter run may count no
+/// record, because the rates include only what arrives before its end.
+async fn run_beyond_latency(cluster: &TestCluster, args: &[&str], latency: &str) -> Result<Value> {
+    for secs in [1, 8, 64] {
+        let duration = format!("{secs}s");
+        let options = ["--rate", "200", "--duration", &duration, "--warmup", "0s", "--partitions", "3"];
+        let result = run_bench(cluster, &[args, &options].concat()).await?;
+        if 2.0 * number_at(&result, &format!("/{latency}/max")) <= f64::from(secs * 1_000) {
+            return Ok(result);
+        }
+    }
+    bail!("{args:?} reports no latency, or one of over half a minute")
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn benchmarks_measure_real_records_and_delete_their_topics() -> Result<()> {
     let cluster = TestCluster::start(3).await?;
     let client = cluster.client().await?;
-    let short_run = ["--duration", "1s", "--warmup", "0s", "--partitions", "3"];
 
-    let produce =
-        run_bench(&cluster, &[&["produce", "--rate", "200", "--acks", "leader"], &short_run[..]].concat())
-            .await?;
+    let produce = run_beyond_latency(&cluster, &["produce", "--acks", "leader"], "ack_ms").await?;
     // A slow machine may not reach the requested rate, but it must not be exceeded.
-    ensure!((1.0..=202.0).contains(&number_at(&produce, "/records")), "{produce}");
+    let max_records = 202.0 * number_at(&produce, "/seconds");
+    ensure!((1.0..=max_records).contains(&number_at(&produce, "/records")), "{produce}");
     ensure!(number_at(&produce, "/ack_ms/p50") > 0.0 && produce["corrected"] == true, "{produce}");
     ensure!(number_at(&produce, "/local_brokers") >= 3.0, "{produce}");
 
@@ -42,7 +54,7 @@ async fn benchmarks_measure_real_records_and_delete_their_topics() -> Result<()>
     ensure!(number_at(&consume, "/bytes") >= f64::from(2 << 20), "{consume}");
     ensure!(number_at(&consume, "/bytes") == number_at(&consume, "/records") * 1000.0, "{consume}");
 
-    let e2e = run_bench(&cluster, &[&["e2e", "--rate", "200"], &short_run[..]].concat()).await?;
+    let e2e = run_beyond_latency(&cluster, &["e2e"], "end_to_end_ms").await?;
     ensure!(number_at(&e2e, "/end_to_end_ms/p50") > 0.0, "{e2e}");
     ensure!(number_at(&e2e, "/arrived_bytes_per_second") > 0.0, "{e2e}");
     ensure!(number_at(&e2e, "/end_to_end_ms/max") >= number_at(&e2e, "/ack_ms/p50") / 2.0, "{e2e}");
