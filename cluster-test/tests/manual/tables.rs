@@ -101,6 +101,8 @@ fn metrics_mentioned_on_other_pages_are_in_metrics_table() {
     for page in pages.map(ManualPage::read) {
         let words = page.text().split(|c: char| !c.is_ascii_lowercase() && c != '_');
         let unknown: Vec<_> = words
+            // This is the module of the Python SDK.
+            .filter(|word| *word != "altair_client")
             .filter(|word| {
                 word.starts_with("altair_") && !documented_metrics.contains_key(metric_family(word))
             })
