@@ -70,7 +70,7 @@ export class Subscription {
   #buffer = [];
   /** Wakes the iterator if it is waiting for a message. */
   #wake = () => {};
-  /** For each partition, the latest handled message to commit. @type {Map<string, Message>} */
+  /** For each partition, the latest handled message to commit. @type {Map<string, { ack: string, message: Message }>} */
   #pendingCommits = new Map();
   /** The assignment epoch of each message that the current connection has delivered. @type {WeakMap<Message, number>} */
   #epochs = new WeakMap();
@@ -150,7 +150,8 @@ export class Subscription {
    */
   commit(message) {
     if (!this.#group) throw new TypeError("commit() requires a consumer group; subscribe with the group option");
-    this.#pendingCommits.set(`${message.topic}/${message.partition}`, message);
+    const partition = `${message.topic}/${message.partition}`;
+    this.#pendingCommits.set(partition, { ack: `${partition}@${message.offset}`, message });
     if (!this.#options.autoCommit) this.#flushCommits();
     else this.#commitTimer ??= setTimeout(() => this.#flushCommits(), this.#options.autoCommitInterval);
   }
@@ -236,8 +237,8 @@ export class Subscription {
     // While disconnected, keep the commits and send them on the next connection.
     if (!this.#isOpen) return;
     // With the epoch, the broker ignores a commit that would undo a reset of the group's offsets.
-    for (const [partition, message] of this.#pendingCommits)
-      this.#socket?.send(JSON.stringify({ ack: `${partition}@${message.offset}`, epoch: this.#epochs.get(message) }));
+    for (const { ack, message } of this.#pendingCommits.values())
+      this.#socket?.send(JSON.stringify({ ack, epoch: this.#epochs.get(message) }));
     this.#pendingCommits.clear();
   }
 

@@ -53,3 +53,20 @@ test("an earlier delivery does not undo an offset reset", { timeout: 120_000 }, 
   while (committed === 0) committed = (await altair.request("GET", "/groups/g/offsets")).offsets[0].offset;
   assert.equal(committed, 1);
 });
+
+test("a commit keeps its offset if the caller reuses the object", { timeout: 120_000 }, async (context) => {
+  const broker = await startBroker();
+  context.after(() => broker.stop());
+  const altair = new Altair(broker.address);
+  await altair.ensureTopic({ name: "t", partitions: 1 });
+  await altair.produceBatch({ topic: "t", messages: [{ value: 1 }, { value: 2 }] });
+  const subscription = altair.subscribe({ topics: "t", group: "g" });
+  context.after(() => subscription.close());
+  await new Promise((resolve) => subscription.on("caughtUp", () => resolve(undefined)));
+  const position = /** @type {any} */ ({ topic: "t", partition: 0, offset: 0 });
+  subscription.commit(position);
+  position.offset = 1;
+  let offsets = [];
+  while (offsets.length === 0) ({ offsets } = await altair.request("GET", "/groups/g/offsets"));
+  assert.equal(offsets[0].offset, 1);
+});
