@@ -2,6 +2,7 @@
 //! do not lead the requested partitions.
 
 mod partition_growth;
+mod unread_websocket;
 
 use std::net::SocketAddr;
 

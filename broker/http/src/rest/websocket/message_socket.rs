@@ -7,7 +7,8 @@
 //! broker: {"produced": {"topic": "orders", "partition": 3, "offset": 4712, …}, "id": 7}
 //! ```
 
-use std::task::{Context, Poll};
+use std::collections::VecDeque;
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use api::{InFlightLimiter, InFlightRequestPermit};
@@ -38,6 +39,8 @@ const BUFFER_BYTES: usize = 4 << 10;
 /// Longer messages are split into several frames, because a socket keeps the memory for its largest frame
 /// until it closes.
 const MAX_FRAME_BYTES: usize = 32 << 10;
+/// Limit on the responses that a client has not read. Beyond it, its requests wait and its pings get no pong.
+const MAX_UNREAD_RESPONSE_BYTES: usize = 2 * MAX_FRAME_BYTES;
 /// Time allowed for the close handshake.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -117,28 +120,48 @@ impl ServerMessage {
     }
 }
 
-/// The server side of a WebSocket.
+/// A message from the client, with the permit for its bytes.
+pub(crate) type ReceivedMessage = (Message, InFlightRequestPermit);
+
+/// When a write of the queued messages is complete.
+#[derive(Clone, Copy)]
+pub(crate) enum WriteCompletion {
+    /// Their last bytes may stay buffered until the next write.
+    Buffered,
+    Flushed,
+}
+
+/// The server side of a WebSocket. Messages are first queued and then written.
 pub(crate) struct ServerWebSocket {
     stream: WebSocketStream<ChargedStream>,
-    /// A fragmented message is only partly sent, so no other message may follow.
-    is_mid_message: bool,
+    queued_frames: VecDeque<Message>,
+    /// The size of all messages other than deliveries that were queued since the last complete write.
+    response_bytes: usize,
 }
 
 impl ServerWebSocket {
     pub(crate) async fn new(stream: BoxStream, in_flight: InFlightLimiter) -> Self {
-        Self { stream: open(ChargedStream::new(stream, in_flight)).await, is_mid_message: false }
+        let stream = open(ChargedStream::new(stream, in_flight)).await;
+        Self { stream, queued_frames: VecDeque::new(), response_bytes: 0 }
     }
 
-    /// Returns the next message from the client with the permit for its bytes, or `None` once the socket is closed.
+    /// Returns the next message from the client, or `ConnectionClosed` once it has closed the socket.
     ///
     /// # Cancel safety
     /// Cancel safe.
-    pub(crate) async fn next(&mut self) -> Option<Result<(Message, InFlightRequestPermit), SocketError>> {
-        let next = std::future::poll_fn(|cx| match self.stream.poll_next_unpin(cx) {
+    pub(crate) async fn receive(&mut self) -> Result<ReceivedMessage, SocketError> {
+        std::future::poll_fn(|cx| self.poll_receive(cx)).await
+    }
+
+    fn poll_receive(&mut self, cx: &mut Context<'_>) -> Poll<Result<ReceivedMessage, SocketError>> {
+        let next = match self.stream.poll_next_unpin(cx) {
             Poll::Pending if self.release_read_buffer(cx) => self.stream.poll_next_unpin(cx),
             polled => polled,
-        });
-        Some(next.await?.map(|message| (message, self.stream.get_mut().take_permit())))
+        };
+        Poll::Ready(match ready!(next).transpose()? {
+            None | Some(Message::Close(_)) => Err(SocketError::ConnectionClosed),
+            Some(message) => Ok((message, self.stream.get_mut().take_permit())),
+        })
     }
 
     /// The library keeps the buffer of its largest frame, so it is replaced once it holds no data. Returns true if it was.
@@ -152,61 +175,87 @@ impl ServerWebSocket {
         replacement.flatten().map(|stream| self.stream = stream).is_some()
     }
 
-    pub(crate) async fn send(&mut self, message: &ServerMessage) -> Result<(), SocketError> {
-        self.feed(message).await?;
-        self.flush().await
-    }
-
-    /// Like [`ServerWebSocket::send`], but the message may stay buffered until the next write or
-    /// [`ServerWebSocket::flush`].
-    ///
-    /// # Cancel safety
-    /// If the future is dropped in the middle of a fragmented message, nothing more can be sent.
-    pub(crate) async fn feed(&mut self, message: &ServerMessage) -> Result<(), SocketError> {
-        if self.is_mid_message {
-            return Err(SocketError::AlreadyClosed);
-        }
+    pub(crate) fn queue(&mut self, message: &ServerMessage) {
         let mut rest = Bytes::from(serde_json::to_vec(message).unwrap_or_default());
+        if !matches!(message, ServerMessage::Delivery { .. }) {
+            self.response_bytes += rest.len();
+        }
         let mut kind = Data::Text;
         while !rest.is_empty() {
             let chunk = rest.split_to(rest.len().min(MAX_FRAME_BYTES));
             let frame = Frame::message(chunk, OpCode::Data(kind), rest.is_empty());
-            self.stream.feed(Message::Frame(frame)).await?;
-            (kind, self.is_mid_message) = (Data::Continue, !rest.is_empty());
-        }
-        Ok(())
-    }
-
-    pub(crate) async fn flush(&mut self) -> Result<(), SocketError> {
-        self.stream.flush().await
-    }
-
-    /// Sends a ping to check that the client is still connected.
-    pub(crate) async fn ping(&mut self) -> Result<(), SocketError> {
-        self.stream.send(Message::Ping(Bytes::new())).await
-    }
-
-    /// Sends the error in `outcome` to the client, if there is one.
-    pub(crate) async fn report_error(&mut self, outcome: Result<(), HttpProblem>) -> Result<(), SocketError> {
-        match outcome {
-            Ok(()) => Ok(()),
-            Err(problem) => self.send(&ServerMessage::failed(&problem, Value::Null)).await,
+            self.queued_frames.push_back(Message::Frame(frame));
+            kind = Data::Continue;
         }
     }
 
-    /// Sends the results of the client's produce requests.
-    pub(crate) async fn send_produce_results(
-        &mut self,
-        results: Vec<producer::ClientRecordWriteResult>,
-    ) -> Result<(), SocketError> {
+    /// Queues a ping, which checks that the client is still connected.
+    pub(crate) fn queue_ping(&mut self) {
+        self.queued_frames.push_back(Message::Ping(Bytes::new()));
+    }
+
+    /// Queues the error in `outcome`, if there is one.
+    pub(crate) fn queue_error(&mut self, outcome: Result<(), HttpProblem>) {
+        if let Err(problem) = outcome {
+            self.queue(&ServerMessage::failed(&problem, Value::Null));
+        }
+    }
+
+    pub(crate) fn queue_produce_results(&mut self, results: Vec<producer::ClientRecordWriteResult>) {
         for (id, written) in results {
-            let response = match written {
+            self.queue(&match written {
                 Ok(produced) => ServerMessage::Produced { produced, id },
                 Err(problem) => ServerMessage::failed(&problem, id),
-            };
-            self.feed(&response).await?;
+            });
         }
-        self.flush().await
+    }
+
+    /// Writes the queued messages without reading from the client.
+    pub(crate) async fn flush(&mut self) -> Result<(), SocketError> {
+        std::future::poll_fn(|cx| self.poll_write(cx, WriteCompletion::Flushed)).await
+    }
+
+    /// Writes the queued messages and returns `None`. If the connection is full and `accepts_requests` is set, it
+    /// returns early with a message from the client.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: the next write continues where this one has stopped.
+    pub(crate) async fn write_or_receive(
+        &mut self,
+        completion: WriteCompletion,
+        accepts_requests: bool,
+    ) -> Result<Option<ReceivedMessage>, SocketError> {
+        std::future::poll_fn(|cx| match self.poll_write(cx, completion) {
+            Poll::Pending if accepts_requests && self.response_bytes < MAX_UNREAD_RESPONSE_BYTES => {
+                self.poll_receive(cx).map_ok(Some)
+            }
+            written => written.map_ok(|()| None),
+        })
+        .await
+    }
+
+    fn poll_write(
+        &mut self,
+        cx: &mut Context<'_>,
+        completion: WriteCompletion,
+    ) -> Poll<Result<(), SocketError>> {
+        while !self.queued_frames.is_empty() {
+            ready!(self.stream.poll_ready_unpin(cx))?;
+            match self.queued_frames.pop_front().map(|frame| self.stream.start_send_unpin(frame)) {
+                // Pongs have filled the buffer.
+                Some(Err(SocketError::WriteBufferFull(frame))) => {
+                    self.queued_frames.push_front(*frame);
+                    ready!(self.stream.poll_flush_unpin(cx))?;
+                }
+                sent => sent.unwrap_or(Ok(()))?,
+            }
+        }
+        if let WriteCompletion::Flushed = completion {
+            ready!(self.stream.poll_flush_unpin(cx))?;
+            self.queued_frames.shrink_to(1);
+        }
+        self.response_bytes = 0;
+        Poll::Ready(Ok(()))
     }
 
     /// Closes the socket with a close frame that gives the reason.
@@ -231,6 +280,7 @@ async fn open(stream: ChargedStream) -> WebSocketStream<ChargedStream> {
     let config = WebSocketConfig::default()
         .read_buffer_size(BUFFER_BYTES)
         .write_buffer_size(BUFFER_BYTES)
+        .max_write_buffer_size(MAX_UNREAD_RESPONSE_BYTES)
         .max_message_size(Some(MESSAGE_BYTES_MAX))
         .max_frame_size(Some(MESSAGE_BYTES_MAX));
     WebSocketStream::from_raw_socket(stream, Role::Server, Some(config)).await
@@ -269,4 +319,67 @@ pub(crate) fn parse_ack(text: &str) -> Result<(TopicPartition, u64), HttpProblem
             "send the ack value exactly as delivered, such as orders/3@4711",
         )
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use api::{ApiMetrics, ConnectionLimiter};
+    use engine::runtime::MemoryBudget;
+    use tokio::io::DuplexStream;
+    use tokio::time::timeout;
+
+    use super::*;
+
+    /// Returns both ends of a connection that one queued message fills.
+    async fn full_connection() -> (ServerWebSocket, WebSocketStream<DuplexStream>) {
+        let (budget, metrics) = (MemoryBudget::default(), ApiMetrics::new(&mut Default::default()));
+        let limiter = ConnectionLimiter::new(&Default::default(), &Default::default(), metrics, &budget);
+        let in_flight = limiter.admit([127, 0, 0, 1].into()).unwrap().in_flight();
+        let (client, server) = tokio::io::duplex(1000);
+        let mut server = ServerWebSocket::new(Box::new(server), in_flight).await;
+        server.queue(&response(2000));
+        (server, WebSocketStream::from_raw_socket(client, Role::Client, None).await)
+    }
+
+    fn response(bytes: usize) -> ServerMessage {
+        ServerMessage::CaughtUp { caught_up: true, id: Some("x".repeat(bytes)) }
+    }
+
+    /// Reads until `count` text messages have arrived, and returns the number of pongs among them.
+    async fn read_messages(client: &mut WebSocketStream<DuplexStream>, mut count: usize) -> usize {
+        let mut pongs = 0;
+        while count > 0 {
+            if client.next().await.unwrap().unwrap().is_pong() { pongs += 1 } else { count -= 1 }
+        }
+        pongs
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn unread_pongs_are_bounded_and_do_not_hold_up_requests() {
+        const PING: &[u8] = &[0; 100];
+        let (mut server, mut client) = full_connection().await;
+        for _ in 0..5 * MAX_UNREAD_RESPONSE_BYTES / PING.len() {
+            client.send(Message::Ping(PING.into())).await.unwrap();
+            let received = server.write_or_receive(WriteCompletion::Flushed, true).await.unwrap();
+            assert!(received.unwrap().0.is_ping());
+        }
+        server.queue(&response(MAX_FRAME_BYTES));
+        let (flushed, pongs) = tokio::join!(server.flush(), read_messages(&mut client, 2));
+        flushed.unwrap();
+        assert!(pongs <= MAX_UNREAD_RESPONSE_BYTES / PING.len(), "{pongs}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn requests_wait_until_the_client_has_read_its_responses() {
+        let (mut server, mut client) = full_connection().await;
+        server.queue(&response(MAX_UNREAD_RESPONSE_BYTES));
+        client.send(Message::text("request")).await.unwrap();
+        let waiting = server.write_or_receive(WriteCompletion::Flushed, true);
+        assert!(timeout(Duration::from_secs(60), waiting).await.is_err());
+
+        tokio::join!(server.flush(), read_messages(&mut client, 2)).0.unwrap();
+        server.queue(&response(2000));
+        let received = server.write_or_receive(WriteCompletion::Flushed, true).await.unwrap();
+        assert_eq!(received.unwrap().0, Message::text("request"));
+    }
 }

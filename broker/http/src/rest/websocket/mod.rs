@@ -1,7 +1,8 @@
 //! The WebSocket endpoint: delivers records to the client and accepts its acknowledgements and produced
 //! records. `message_socket` defines the messages.
 //!
-//! A client that stops reading slows down only itself: nothing more is fetched for it until it resumes.
+//! A client that stops reading slows down only itself: nothing more is fetched for it until it resumes. Its
+//! acknowledgements are committed in the meantime.
 
 mod charged_stream;
 mod frame_tracker;
@@ -44,7 +45,10 @@ use super::schema_conversion::{DECODE, DECODE_CHUNK_RECORDS, RecordDecoder};
 use crate::problem_json::HttpProblem;
 use crate::response::HttpResponse;
 use group_member::{AckedOffset, UncommittedAckedOffsets, WebSocketGroupMember};
-use message_socket::{ClientMessage, ClientMessageId, ServerMessage, ServerWebSocket, parse_ack};
+use message_socket::{
+    ClientMessage, ClientMessageId, ReceivedMessage, ServerMessage, ServerWebSocket, WriteCompletion,
+    parse_ack,
+};
 use producer::WebSocketProducer;
 
 const PROTOCOL: &str = "altair.v1";
@@ -114,6 +118,8 @@ struct WebSocketSession {
     commit_errors: mpsc::Receiver<ApiError>,
     producer: WebSocketProducer,
     decoder: RecordDecoder,
+    /// When the client's silence began.
+    last_received: Instant,
 }
 
 /// The supported WebSocket protocol version (RFC 6455).
@@ -173,7 +179,10 @@ async fn run_socket(
     };
     let outcome = tokio::select! {
         outcome = session.serve(&mut socket, &mut member_rx) => outcome,
-        error = membership_task => socket.report_error(Err(error.into())).await,
+        error = membership_task => {
+            socket.queue_error(Err(error.into()));
+            socket.flush().await
+        }
         () = stop.cancelled() => Ok(()),
         () = api.access.wait_until_withdrawn() => Ok(()),
         // A removed broker can no longer take its members out of their groups.
@@ -185,7 +194,8 @@ async fn run_socket(
     // Finish the writes and commits that the client sent before the socket closed.
     let writing = async {
         while let Some(results) = session.producer.next().await {
-            drop(socket.send_produce_results(results).await);
+            socket.queue_produce_results(results);
+            drop(socket.flush().await);
         }
     };
     let leaving = async {
@@ -245,6 +255,7 @@ impl WebSocketSession {
             commit_errors,
             producer,
             decoder: RecordDecoder::from_request(req),
+            last_received: Instant::now(),
         };
         for topic in &session.topics {
             argument_lookup::find_topic(&session.api, &session.context, topic).await?;
@@ -315,49 +326,63 @@ impl WebSocketSession {
         socket: &mut ServerWebSocket,
         member_rx: &mut watch::Receiver<Option<group_member::MemberIdentityAndAssignment>>,
     ) -> Result<(), SocketError> {
-        let (mut pings, mut last_received) = (tokio::time::interval(PING_INTERVAL), Instant::now());
+        let mut pings = tokio::time::interval(PING_INTERVAL);
         pings.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let (mut next_refresh, mut is_reader_done) = (Instant::now() + REFRESH_INTERVAL, false);
         loop {
             tokio::select! {
-                incoming = socket.next(), if self.producer.has_capacity() => match incoming {
-                    None | Some(Ok((Message::Close(_), _))) => return Err(SocketError::ConnectionClosed),
-                    Some(Err(error)) => return Err(error),
-                    Some(Ok((message, permit))) => {
-                        last_received = Instant::now();
-                        if let Some(failed) = self.handle_message(&message, permit) {
-                            socket.send(&failed).await?;
-                        }
-                    }
-                },
-                Some(results) = self.producer.next() => socket.send_produce_results(results).await?,
-                Some(error) = self.commit_errors.recv() => socket.report_error(Err(error.into())).await?,
+                received = socket.receive(), if self.producer.has_capacity() => {
+                    self.handle_message(socket, received?);
+                }
+                Some(results) = self.producer.next() => socket.queue_produce_results(results),
+                Some(error) = self.commit_errors.recv() => socket.queue_error(Err(error.into())),
                 Ok(()) = member_rx.changed(), if self.membership.is_some() => {
                     let member_state = member_rx.borrow_and_update().clone();
-                    socket.report_error(self.apply_assignment(member_state).await).await?;
+                    socket.queue_error(self.apply_assignment(member_state).await);
                 }
                 _ = pings.tick() => {
-                    if last_received.elapsed() > CLIENT_IDLE_TIMEOUT {
+                    if self.last_received.elapsed() > CLIENT_IDLE_TIMEOUT {
                         return Err(SocketError::ConnectionClosed);
                     }
-                    socket.ping().await?;
+                    socket.queue_ping();
                 }
                 () = tokio::time::sleep_until(next_refresh) => {
                     let member_state = member_rx.borrow().clone();
-                    socket.report_error(self.refresh_partitions(member_state).await).await?;
+                    socket.queue_error(self.refresh_partitions(member_state).await);
                     next_refresh = Instant::now() + REFRESH_INTERVAL;
                 }
                 event = self.reader.next(Instant::now() + REFRESH_INTERVAL), if !is_reader_done => {
-                    let started = Instant::now();
                     // The broker is stopping. Keep handling client messages until the socket is closed, which
                     // notifies the client.
                     is_reader_done = matches!(event, Ok(ReadEvent::Done));
                     self.deliver(socket, event).await?;
-                    // The socket was not read during delivery, so that time does not count as client silence.
-                    last_received += started.elapsed();
                 }
             }
+            self.write_queued(socket, WriteCompletion::Flushed).await?;
         }
+    }
+
+    /// Writes the queued messages, and handles the client's requests while it is too slow to read them.
+    async fn write_queued(
+        &mut self,
+        socket: &mut ServerWebSocket,
+        completion: WriteCompletion,
+    ) -> Result<(), SocketError> {
+        let started = Instant::now();
+        loop {
+            tokio::select! {
+                biased;
+                received = socket.write_or_receive(completion, self.producer.has_capacity()) => {
+                    let Some(received) = received? else { break };
+                    self.handle_message(socket, received);
+                }
+                Some(results) = self.producer.next() => socket.queue_produce_results(results),
+            }
+        }
+        // The client cannot respond to a ping behind these messages, so the wait does not count as silence.
+        let now = Instant::now();
+        self.last_received = now.min(self.last_received + (now - started));
+        Ok(())
     }
 
     /// Moves past filtered-out records: acknowledges them on the client's behalf in a group, and advances the
@@ -392,7 +417,8 @@ impl WebSocketSession {
             }
         }
         self.send_event(socket, event).await?;
-        socket.report_error(self.skip_filtered()).await
+        socket.queue_error(self.skip_filtered());
+        Ok(())
     }
 
     async fn send_event(
@@ -407,24 +433,25 @@ impl WebSocketSession {
                 while !records.is_empty() {
                     let chunk = self.decoder.decode_chunk(&mut records, DECODE_CHUNK_RECORDS).await;
                     for record in chunk {
-                        socket.feed(&self.delivery(&record)).await?;
+                        socket.queue(&self.delivery(&record));
+                        self.write_queued(socket, WriteCompletion::Buffered).await?;
                     }
                 }
-                socket.flush().await
             }
-            Ok(ReadEvent::MissedRange(missed)) => socket.send(&ServerMessage::Missed { missed }).await,
+            Ok(ReadEvent::MissedRange(missed)) => socket.queue(&ServerMessage::Missed { missed }),
             Ok(ReadEvent::CaughtUp) => {
                 let id = self.membership.is_none().then(|| self.cursor_tracker.emit(Instant::now()));
-                socket.send(&ServerMessage::CaughtUp { caught_up: true, id }).await
+                socket.queue(&ServerMessage::CaughtUp { caught_up: true, id });
             }
-            Ok(ReadEvent::Idle | ReadEvent::Done) => Ok(()),
+            Ok(ReadEvent::Idle | ReadEvent::Done) => {}
             Err(error) => {
                 let is_deleted = error.code == ErrorCode::UnknownTopic && self.pattern.is_some();
                 // Deleting a topic that was matched only by the pattern is not an error.
                 let is_expected = is_deleted && self.missing_topic().is_none();
-                socket.report_error(if is_expected { Ok(()) } else { Err(error.into()) }).await
+                socket.queue_error(if is_expected { Ok(()) } else { Err(error.into()) });
             }
         }
+        Ok(())
     }
 
     /// Returns an `UnknownTopic` error if a topic that the client subscribed to by name no longer exists.
@@ -450,16 +477,18 @@ impl WebSocketSession {
         ServerMessage::Delivery { message: Box::new(record.into()), ack, epoch, id }
     }
 
-    /// Handles a WebSocket message from the client. Returns the error message to send back, if any.
-    fn handle_message(&mut self, message: &Message, permit: InFlightRequestPermit) -> Option<ServerMessage> {
-        let text: &[u8] = match message {
+    /// Handles a WebSocket message from the client. If it fails, the error is queued.
+    fn handle_message(&mut self, socket: &mut ServerWebSocket, (message, permit): ReceivedMessage) {
+        self.last_received = Instant::now();
+        let text: &[u8] = match &message {
             Message::Text(text) => text.as_bytes(),
             Message::Binary(bytes) => bytes,
-            _ => return None,
+            _ => return,
         };
-        let problem = self.handle_request(text, permit).err()?;
-        let id = serde_json::from_slice(text).map_or(Value::Null, |ClientMessageId { id }| id);
-        Some(ServerMessage::failed(&problem, id))
+        if let Err(problem) = self.handle_request(text, permit) {
+            let id = serde_json::from_slice(text).map_or(Value::Null, |ClientMessageId { id }| id);
+            socket.queue(&ServerMessage::failed(&problem, id));
+        }
     }
 
     /// Parses and executes an `ack` or `produce` request.
