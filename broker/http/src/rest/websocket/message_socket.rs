@@ -39,8 +39,10 @@ const BUFFER_BYTES: usize = 4 << 10;
 /// Longer messages are split into several frames, because a socket keeps the memory for its largest frame
 /// until it closes.
 const MAX_FRAME_BYTES: usize = 32 << 10;
-/// Limit on the responses that a client has not read. Beyond it, its requests wait and its pings get no pong.
-const MAX_UNREAD_RESPONSE_BYTES: usize = 2 * MAX_FRAME_BYTES;
+/// Limit on the write buffer, which holds a frame and the pongs that the client has not read.
+const MAX_WRITE_BUFFER_BYTES: usize = 2 * MAX_FRAME_BYTES;
+/// Beyond this size of queued responses, the client's requests wait.
+const MAX_QUEUED_RESPONSE_BYTES: usize = 64 << 10;
 /// Time allowed for the close handshake.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -210,6 +212,14 @@ impl ServerWebSocket {
         }
     }
 
+    pub(crate) fn has_queued_responses(&self) -> bool {
+        self.response_bytes > 0
+    }
+
+    pub(crate) fn has_capacity_for_responses(&self) -> bool {
+        self.response_bytes < MAX_QUEUED_RESPONSE_BYTES
+    }
+
     /// Writes the queued messages without reading from the client.
     pub(crate) async fn flush(&mut self) -> Result<(), SocketError> {
         std::future::poll_fn(|cx| self.poll_write(cx, WriteCompletion::Flushed)).await
@@ -226,7 +236,7 @@ impl ServerWebSocket {
         accepts_requests: bool,
     ) -> Result<Option<ReceivedMessage>, SocketError> {
         std::future::poll_fn(|cx| match self.poll_write(cx, completion) {
-            Poll::Pending if accepts_requests && self.response_bytes < MAX_UNREAD_RESPONSE_BYTES => {
+            Poll::Pending if accepts_requests && self.has_capacity_for_responses() => {
                 self.poll_receive(cx).map_ok(Some)
             }
             written => written.map_ok(|()| None),
@@ -258,9 +268,10 @@ impl ServerWebSocket {
         Poll::Ready(Ok(()))
     }
 
-    /// Closes the socket with a close frame that gives the reason.
+    /// Writes the queued messages, and closes the socket with a close frame that gives the reason.
     pub(crate) async fn close(mut self, outcome: &Result<(), SocketError>) {
         let closing = async {
+            drop(self.flush().await);
             // The client may have disconnected. If it sent its close frame first, the reply is already queued
             // and only needs a flush.
             drop(self.stream.close(close_frame(outcome)).await);
@@ -280,7 +291,7 @@ async fn open(stream: ChargedStream) -> WebSocketStream<ChargedStream> {
     let config = WebSocketConfig::default()
         .read_buffer_size(BUFFER_BYTES)
         .write_buffer_size(BUFFER_BYTES)
-        .max_write_buffer_size(MAX_UNREAD_RESPONSE_BYTES)
+        .max_write_buffer_size(MAX_WRITE_BUFFER_BYTES)
         .max_message_size(Some(MESSAGE_BYTES_MAX))
         .max_frame_size(Some(MESSAGE_BYTES_MAX));
     WebSocketStream::from_raw_socket(stream, Role::Server, Some(config)).await
@@ -358,7 +369,7 @@ mod tests {
     async fn unread_pongs_are_bounded_and_do_not_hold_up_requests() {
         const PING: &[u8] = &[0; 100];
         let (mut server, mut client) = full_connection().await;
-        for _ in 0..5 * MAX_UNREAD_RESPONSE_BYTES / PING.len() {
+        for _ in 0..5 * MAX_WRITE_BUFFER_BYTES / PING.len() {
             client.send(Message::Ping(PING.into())).await.unwrap();
             let received = server.write_or_receive(WriteCompletion::Flushed, true).await.unwrap();
             assert!(received.unwrap().0.is_ping());
@@ -366,13 +377,13 @@ mod tests {
         server.queue(&response(MAX_FRAME_BYTES));
         let (flushed, pongs) = tokio::join!(server.flush(), read_messages(&mut client, 2));
         flushed.unwrap();
-        assert!(pongs <= MAX_UNREAD_RESPONSE_BYTES / PING.len(), "{pongs}");
+        assert!(pongs <= MAX_WRITE_BUFFER_BYTES / PING.len(), "{pongs}");
     }
 
     #[tokio::test(start_paused = true)]
     async fn requests_wait_until_the_client_has_read_its_responses() {
         let (mut server, mut client) = full_connection().await;
-        server.queue(&response(MAX_UNREAD_RESPONSE_BYTES));
+        server.queue(&response(MAX_QUEUED_RESPONSE_BYTES));
         client.send(Message::text("request")).await.unwrap();
         let waiting = server.write_or_receive(WriteCompletion::Flushed, true);
         assert!(timeout(Duration::from_secs(60), waiting).await.is_err());

@@ -2,7 +2,7 @@
 //! records. `message_socket` defines the messages.
 //!
 //! A client that stops reading slows down only itself: nothing more is fetched for it until it resumes. Its
-//! acknowledgements are committed in the meantime.
+//! requests are handled in the meantime, until too many responses are waiting.
 
 mod charged_stream;
 mod frame_tracker;
@@ -118,8 +118,8 @@ struct WebSocketSession {
     commit_errors: mpsc::Receiver<ApiError>,
     producer: WebSocketProducer,
     decoder: RecordDecoder,
-    /// When the client's silence began.
-    last_received: Instant,
+    /// The time of the client's last message, plus the time that writes have waited since.
+    silent_since: Instant,
 }
 
 /// The supported WebSocket protocol version (RFC 6455).
@@ -181,7 +181,7 @@ async fn run_socket(
         outcome = session.serve(&mut socket, &mut member_rx) => outcome,
         error = membership_task => {
             socket.queue_error(Err(error.into()));
-            socket.flush().await
+            Ok(())
         }
         () = stop.cancelled() => Ok(()),
         () = api.access.wait_until_withdrawn() => Ok(()),
@@ -191,10 +191,12 @@ async fn run_socket(
     // Ignore the error, because it can no longer be reported to the client.
     drop(session.skip_filtered());
     let member_state = member_rx.borrow().clone();
-    // Finish the writes and commits that the client sent before the socket closed.
+    // Finish the writes and commits that the client sent before the socket closed, even if it does not read the results.
     let writing = async {
         while let Some(results) = session.producer.next().await {
             socket.queue_produce_results(results);
+        }
+        if socket.has_queued_responses() {
             drop(socket.flush().await);
         }
     };
@@ -255,7 +257,7 @@ impl WebSocketSession {
             commit_errors,
             producer,
             decoder: RecordDecoder::from_request(req),
-            last_received: Instant::now(),
+            silent_since: Instant::now(),
         };
         for topic in &session.topics {
             argument_lookup::find_topic(&session.api, &session.context, topic).await?;
@@ -341,7 +343,7 @@ impl WebSocketSession {
                     socket.queue_error(self.apply_assignment(member_state).await);
                 }
                 _ = pings.tick() => {
-                    if self.last_received.elapsed() > CLIENT_IDLE_TIMEOUT {
+                    if self.silent_since.elapsed() > CLIENT_IDLE_TIMEOUT {
                         return Err(SocketError::ConnectionClosed);
                     }
                     socket.queue_ping();
@@ -370,18 +372,19 @@ impl WebSocketSession {
     ) -> Result<(), SocketError> {
         let started = Instant::now();
         loop {
+            let can_respond = socket.has_capacity_for_responses();
             tokio::select! {
                 biased;
                 received = socket.write_or_receive(completion, self.producer.has_capacity()) => {
                     let Some(received) = received? else { break };
                     self.handle_message(socket, received);
                 }
-                Some(results) = self.producer.next() => socket.queue_produce_results(results),
+                Some(results) = self.producer.next(), if can_respond => socket.queue_produce_results(results),
             }
         }
         // The client cannot respond to a ping behind these messages, so the wait does not count as silence.
         let now = Instant::now();
-        self.last_received = now.min(self.last_received + (now - started));
+        self.silent_since = now.min(self.silent_since + (now - started));
         Ok(())
     }
 
@@ -479,7 +482,7 @@ impl WebSocketSession {
 
     /// Handles a WebSocket message from the client. If it fails, the error is queued.
     fn handle_message(&mut self, socket: &mut ServerWebSocket, (message, permit): ReceivedMessage) {
-        self.last_received = Instant::now();
+        self.silent_since = Instant::now();
         let text: &[u8] = match &message {
             Message::Text(text) => text.as_bytes(),
             Message::Binary(bytes) => bytes,
