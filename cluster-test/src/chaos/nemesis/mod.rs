@@ -115,8 +115,8 @@ impl Nemesis {
             Err(error) => (FaultOutcome::Indeterminate, format!("{error:#}")),
         };
         let minority = match (outcome, fault.action, target_id) {
-            (FaultOutcome::Installed, FaultAction::Links(partition_kind, _), Ok(Some(id))) => {
-                network_partition_links::reachable_minority(partition_kind, id, self.brokers)
+            (FaultOutcome::Installed, FaultAction::Links(partition_kind, state), Ok(Some(id))) => {
+                network_partition_links::reachable_minority(partition_kind, state, id, self.brokers)
             }
             _ => BTreeSet::new(),
         };

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::chaos::fabric::LinkEndpoint;
+use crate::chaos::fabric::{LinkEndpoint, LinkState};
 use crate::chaos::fault::NetworkPartitionShape;
 
 /// Returns the links that a network partition around the `target` broker breaks.
@@ -35,8 +35,15 @@ pub(super) fn broken_links(
 
 /// Returns the brokers that a network partition separates from the majority while clients can still reach
 /// them. May be empty.
-pub(super) fn reachable_minority(kind: NetworkPartitionShape, target: u32, brokers: u32) -> BTreeSet<u32> {
+pub(super) fn reachable_minority(
+    kind: NetworkPartitionShape,
+    state: LinkState,
+    target: u32,
+    brokers: u32,
+) -> BTreeSet<u32> {
     match kind {
+        // A slow link still replicates.
+        _ if matches!(state, LinkState::Shaped(_)) => BTreeSet::new(),
         NetworkPartitionShape::IsolateFromBrokers | NetworkPartitionShape::Outbound => [target].into(),
         NetworkPartitionShape::Minority => largest_minority(target, brokers),
         _ => BTreeSet::new(),
@@ -80,17 +87,29 @@ mod tests {
             broken_pairs(NetworkPartitionShape::Isolate, 2, 3),
             [(0, 2), (1, 2), (2, 1), (2, 3), (3, 2)]
         );
-        assert_eq!(reachable_minority(NetworkPartitionShape::IsolateFromBrokers, 2, 3), [2].into());
-        assert!(reachable_minority(NetworkPartitionShape::Isolate, 2, 3).is_empty());
+        assert_eq!(
+            reachable_minority(NetworkPartitionShape::IsolateFromBrokers, LinkState::Reset, 2, 3),
+            [2].into()
+        );
+        assert!(reachable_minority(NetworkPartitionShape::Isolate, LinkState::Reset, 2, 3).is_empty());
+    }
+
+    #[test]
+    fn slow_links_leave_no_broker_in_a_minority() {
+        let slow = LinkState::Shaped(Default::default());
+        assert!(reachable_minority(NetworkPartitionShape::IsolateFromBrokers, slow, 2, 3).is_empty());
     }
 
     #[test]
     fn minority_partition_separates_the_largest_minority() {
-        assert_eq!(reachable_minority(NetworkPartitionShape::Minority, 5, 5), [1, 5].into());
+        assert_eq!(
+            reachable_minority(NetworkPartitionShape::Minority, LinkState::Reset, 5, 5),
+            [1, 5].into()
+        );
         let links = broken_pairs(NetworkPartitionShape::Minority, 5, 5);
         assert_eq!(links.len(), 12);
         assert!(links.contains(&(1, 2)) && links.contains(&(4, 5)) && !links.contains(&(1, 5)));
-        assert_eq!(reachable_minority(NetworkPartitionShape::Minority, 3, 3), [3].into());
+        assert_eq!(reachable_minority(NetworkPartitionShape::Minority, LinkState::Reset, 3, 3), [3].into());
     }
 
     #[test]
