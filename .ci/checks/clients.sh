@@ -38,7 +38,7 @@ check_kafka_migration() {
 define workers quick,full 'The queue workers and first examples of all SDKs [--help]'
 check_workers() {
   require node npm go
-  use_test_build
+  use_binaries --workspace --bins
   if is_full; then set -- --jobs 10000 --calls 1000000 --long-job 60 --examples python js go rust java "$@"; fi
   ALTAIR_BIN=$bin python cluster-test/workers/run.py "$@"
 }

@@ -3,6 +3,7 @@
 import argparse
 import os
 import signal
+import subprocess
 import sys
 import tempfile
 import time
@@ -20,7 +21,7 @@ import producer_load_scenarios
 import producer_scenarios
 import scenarios
 from fixture import ScenarioFixture
-from harness.cluster import BIN_DIR, Broker, Cluster
+from harness.cluster import BIN_DIR, ROOT, Broker, Cluster
 from harness.report import reporting_failure
 from harness.rest_api import RestApi
 from harness.wait import wait_until
@@ -29,7 +30,7 @@ from installation import Installation
 ADMIN_PASSWORD = "the-admin-password"
 MIN_JOBS = 200
 # The last release without crash isolation.
-OLD_BROKER = Path(__file__).parents[2] / "target/releases/altair-4d419b84"
+OLD_RELEASE = "4d419b84"
 EXAMPLES = [examples.readme_examples, examples.manual_examples, examples.application]
 # These scenarios mostly wait, so they run in other threads beside the rest.
 BACKGROUND_SCENARIOS = [
@@ -78,12 +79,12 @@ SCENARIOS = [
 RESTART_SCENARIOS = [isolation_scenarios.restarted_single_broker, isolation_scenarios.redelivered_keyed_job]
 # These fill the memory for queues, which is a share of the broker's memory.
 LOW_MEMORY_SCENARIOS = [scenarios.blocking_key]
-# Each runs with its binary, on a cluster that the old broker has created.
+# The old release creates the cluster for these. The value is True if the cluster is then upgraded.
 UPGRADE_SCENARIOS = {
-    isolation_scenarios.old_broker: OLD_BROKER,
-    isolation_scenarios.unfinalized_upgrade: BIN_DIR / "altair",
-    producer_scenarios.separate_requests: OLD_BROKER,
-    producer_scenarios.unfinalized_separate_requests: BIN_DIR / "altair",
+    isolation_scenarios.old_broker: False,
+    isolation_scenarios.unfinalized_upgrade: True,
+    producer_scenarios.separate_requests: False,
+    producer_scenarios.unfinalized_separate_requests: True,
 }
 FAILOVER_SCENARIOS = [
     scenarios.rolling_restart,
@@ -147,6 +148,12 @@ def secured_cluster() -> Cluster:
     return cluster
 
 
+def use_old_release(broker: Broker) -> None:
+    """Give the broker the old release's binary, which is built if it is not cached."""
+    path = subprocess.check_output([ROOT / "cluster-test/released-broker", OLD_RELEASE], text=True)
+    broker.binary = Path(path.strip())
+
+
 def restart_killed_brokers(cluster: Cluster) -> None:
     """Undo the faults of the previous scenario."""
     for broker in cluster.brokers:
@@ -194,15 +201,14 @@ def run_suite(arguments: argparse.Namespace, installation: Installation) -> None
         if scenario.__name__ in arguments.only:
             with LowMemoryCluster(1) as cluster:
                 run_scenario(scenario, cluster)
-    for scenario, binary in UPGRADE_SCENARIOS.items():
-        if scenario.__name__ in arguments.only and not OLD_BROKER.exists():
-            print(f"skipped: {scenario.__name__} needs {OLD_BROKER}", flush=True)
-        elif scenario.__name__ in arguments.only:
-            with Cluster(1, lambda broker: setattr(broker, "binary", OLD_BROKER)) as cluster:
+    for scenario, is_upgraded in UPGRADE_SCENARIOS.items():
+        if scenario.__name__ in arguments.only:
+            with Cluster(1, use_old_release) as cluster:
                 # An unused cluster can start at the new binary's feature level.
                 cluster.cli("topic", "create", "existing")
                 cluster.kill(1)
-                cluster.brokers[0].binary = binary
+                if is_upgraded:
+                    cluster.brokers[0].binary = BIN_DIR / "altair"
                 run_scenario(scenario, cluster)
     if selected := [scenario for scenario in FAILOVER_SCENARIOS if scenario.__name__ in arguments.only]:
         with Cluster(3) as cluster:
